@@ -120,6 +120,8 @@ fn projects() -> [Vec<(&'static str, String)>; 4] {
     let step = "[[steps]]\nrun.command = '''\ntest a \\\n  = a\n'''\n";
     let own = format!("{CUSTOM}genesis.from = './own.json'\nfiles.script = {{ from = './script.sh' }}\n");
     let comet = format!("{DEPLOYED}[network.genesis]\nfrom = './genesis.json'\n[cluster]\nfile = './cluster.toml'\n");
+    let grpc = "queries.peers = { grpc = 'api.Node/Peers', proto = './api.proto', pointer = '/count' }\n";
+    let proto = "syntax = 'proto3';\npackage api;\n";
     let clique = "[network]\nchain = 'ethereum-clique'\nvalidators = 1\ngenesis.from = './geth.json'\n";
     [
         vec![
@@ -128,7 +130,15 @@ fn projects() -> [Vec<(&'static str, String)>; 4] {
         ],
         vec![
             ("scenario.toml", own),
-            ("chain.toml", DEFINITION.to_owned()),
+            (
+                "chain.toml",
+                DEFINITION.replace("queries.height", &format!("{grpc}queries.height")),
+            ),
+            (
+                "api.proto",
+                format!("{proto}import 'types.proto';\nservice Node {{ rpc Peers(Count) returns (Count); }}\n"),
+            ),
+            ("types.proto", format!("{proto}message Count {{ uint64 count = 1; }}\n")),
             ("own.json", "{\n\"id\": \"{{ chain_id }}\"\n}\n".to_owned()),
             ("script.sh", "#!/bin/sh\necho {{ node.name }}\n".to_owned()),
         ],

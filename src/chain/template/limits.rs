@@ -193,6 +193,8 @@ struct ExpressionLength {
     longest: usize,
     /// These two numbers for each open bracket.
     outer: Vec<(usize, usize)>,
+    /// The sum of the first numbers in `outer`.
+    enclosing: usize,
 }
 
 impl ExpressionLength {
@@ -204,16 +206,18 @@ impl ExpressionLength {
             Token::Comma => (self.current, self.longest) = (0, self.longest.max(self.current)),
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
                 self.outer.push((self.current + 1, self.longest));
+                self.enclosing += self.current + 1;
                 (self.current, self.longest) = (0, 0);
             }
             Token::ParenClose | Token::BracketClose | Token::BraceClose => {
                 let inner = self.longest.max(self.current);
                 (self.current, self.longest) = self.outer.pop().unwrap_or_default();
+                self.enclosing -= self.current;
                 self.current += inner;
             }
             _ => self.current += 1,
         }
-        self.current
+        self.enclosing + self.current
     }
 }
 
@@ -306,6 +310,10 @@ mod tests {
                 "{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}".to_owned(),
                 "80 nested macro calls",
             ),
+            (
+                format!("{{{{ {}", format!("{}(", "-".repeat(400)).repeat(70)),
+                "limit of 500 names",
+            ),
             ("{{ range(100001) }}".to_owned(), "100000 elements"),
             (doubling.to_owned(), "work limit of 3000000 steps"),
             ("{{ ('x' * 1000000) | base58 }}".to_owned(), "work limit"),
@@ -356,7 +364,8 @@ mod tests {
 
     #[test]
     fn the_check_after_an_assignment_changes_neither_output_nor_lines() {
-        let template = "{% set n = namespace(all=[]) -%} \n {% set none_yet = 1 if false %}{% set text | upper %}a{% endset %}\
+        let template = "{% set n = namespace(all=[]) -%} \n {% set none_yet = 1 if false %}\
+            {% set text | upper %}a{% endset %}\
             {% for i in range(1000) %}{% set n.all = n.all + [i] %}{% endfor %}\
             {% raw %}{% set a = 1 %}{% endraw %} {{ text }} {{ n.all | length }}";
         assert_eq!(Variables::default().render(template).unwrap(), "{% set a = 1 %} A 1000");

@@ -11,7 +11,7 @@ use trialnet_model::files::text::{self, MAX_TOML};
 /// The files that command-line paths stand for.
 #[derive(Debug, Default)]
 pub struct Selection {
-    /// The files to run, sorted by path within each directory and without duplicates. Some may be unreadable or invalid.
+    /// The files to run, sorted by path within each directory and without duplicates. Some may be invalid.
     pub files: Vec<PathBuf>,
     /// The TOML files and the links that are not run, each with the reason, such as "a chain definition".
     pub skipped: Vec<(PathBuf, &'static str)>,

@@ -31,7 +31,7 @@ pub struct Overrides {
     /// Values by dotted path, to set in the genesis after the chain has generated it. Empty for a chain that takes
     /// them as configuration keys. Their strings are templates.
     pub genesis_fields: BTreeMap<String, Value>,
-    /// The dotted paths of `genesis.add`, which the genesis need not have. Their values are among those of `genesis.set`.
+    /// The dotted paths of `genesis.add`, which the genesis need not have. Their values are with the other fields.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub added_genesis_fields: BTreeSet<String>,
     /// The templates of the genesis fields that the chain takes as configuration keys, by key. The network's `config`

@@ -206,8 +206,8 @@ tables! {
 
     /// A template in a file of its own, or a file to copy.
     FileReference "a file" {
-        /// Path of the template, relative to the file that has this key. In `files`, a file that is not UTF-8, or whose
-        /// path has a `{{ … }}`, is copied without being rendered.
+        /// Path of the template, relative to the file that has this key. In `files`, a file that is not UTF-8 text, is
+        /// larger than 16 MiB, or whose path has a `{{ … }}`, is copied without being rendered.
         from: String = required,
     }
 }

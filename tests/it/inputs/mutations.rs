@@ -162,8 +162,8 @@ fn write_mutant(originals: &mut [(PathBuf, Value)], number: usize, rng: &mut Cha
     scenario
 }
 
-/// Validates `files`. Returns the end of the output unless the exit code says that they are valid or invalid.
-fn find_crash(dir: &Path, files: &[PathBuf], backend: &str) -> Option<String> {
+/// Validates `files`. Returns the number of valid ones, or the end of the output after a crash.
+fn validate(dir: &Path, files: &[PathBuf], backend: &str) -> Result<usize, String> {
     let mut command = Command::new("/bin/sh");
     // Without a PATH, the result does not depend on the chain versions that this host has.
     support::isolate(&mut command, dir).current_dir(dir).env("PATH", "");
@@ -174,10 +174,10 @@ fn find_crash(dir: &Path, files: &[PathBuf], backend: &str) -> Option<String> {
         .output()
         .unwrap();
     if matches!(output.status.code(), Some(0 | 94)) {
-        return None;
+        return Ok(String::from_utf8_lossy(&output.stdout).matches(": valid (").count());
     }
     let end = &output.stderr[output.stderr.len().saturating_sub(500)..];
-    Some(format!("{}: {}", output.status, String::from_utf8_lossy(end)))
+    Err(format!("{}: {}", output.status, String::from_utf8_lossy(end)))
 }
 
 #[test]
@@ -187,20 +187,22 @@ fn validate_answers_for_every_mutant() {
     copy_tree(Path::new("scenarios"), &dir.path().join("scenarios"), &mut originals);
     assert!(originals.len() > 100, "only {} scenarios", originals.len());
 
-    let mut crashes = Vec::new();
+    let (mut crashes, mut valid) = (Vec::new(), 0);
     for batch in 0..usize::try_from(support::repetitions(4, 200)).unwrap() {
         let numbers = batch * BATCH..(batch + 1) * BATCH;
         let files: Vec<_> = numbers
             .map(|number| write_mutant(&mut originals, number, &mut rng))
             .collect();
         let backend = ["local", "kubernetes"][batch % 2];
-        let Some(of_batch) = find_crash(dir.path(), &files, backend) else {
-            continue;
-        };
-        crashes.push(format!("batch {batch} on {backend}: {of_batch}"));
-        for file in files.chunks(1) {
-            crashes
-                .extend(find_crash(dir.path(), file, backend).map(|crash| format!("{}: {crash}", file[0].display())));
+        match validate(dir.path(), &files, backend) {
+            Ok(count) => valid += count,
+            Err(crash) => {
+                crashes.push(format!("batch {batch} on {backend}: {crash}"));
+                for file in files.chunks(1) {
+                    let crash = validate(dir.path(), file, backend).err();
+                    crashes.extend(crash.map(|crash| format!("{}: {crash}", file[0].display())));
+                }
+            }
         }
     }
     assert!(
@@ -209,4 +211,5 @@ fn validate_answers_for_every_mutant() {
         dir.keep().display(),
         crashes.join("\n")
     );
+    assert!(valid >= 10, "only {valid} mutants passed through all of the validation");
 }

@@ -1,6 +1,6 @@
 //! Validates requests to nodes, and the queries of a chain definition.
 
-use std::path::Path;
+mod proto;
 
 use serde_json::{Value, json};
 use trialnet_chain::definition::host_files::MAX_SIZE;
@@ -17,6 +17,7 @@ use trialnet_model::definition::query::{
 use trialnet_model::files::text;
 use trialnet_model::record::reading::MetricSelector;
 
+use self::proto::compile_proto;
 use crate::diag::Span;
 use crate::raw::{self, At, Named, OptionalKey as _, QueryKeys, RequestKeys, TransportKeys};
 use crate::validate::component::{file_template, include_template, resolve_path};
@@ -587,12 +588,6 @@ pub(super) fn validate_pointer(text: Option<&At<String>>, out: &mut Reporter<'_>
 fn with_responses<'n>(variables: &Variables, names: impl IntoIterator<Item = &'n str>) -> Variables {
     let add = |variables: Variables, name| variables.with(name, &PLACEHOLDER.into());
     names.into_iter().fold(variables.clone(), add)
-}
-
-fn compile_proto(path: &Path) -> Result<Vec<u8>, protox::Error> {
-    let mut compiler = protox::Compiler::new(path.ancestors().skip(1))?;
-    compiler.include_imports(true).open_file(path)?;
-    Ok(compiler.encode_file_descriptor_set())
 }
 
 /// Checks that the client or the queries can read the heights that the consensus model needs.

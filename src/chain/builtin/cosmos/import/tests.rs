@@ -127,5 +127,9 @@ fn the_staking_token_is_that_of_the_file() {
     assert_eq!(created["value"]["denom"], "uorigin");
     plan.network.config.insert(DENOM.into(), json!("uatom"));
     assert!(import(&mut plan, &export()).unwrap_err().contains("cannot be changed"));
-    assert!(import(&mut plan, &json!({})).unwrap_err().contains("bond_denom"));
+    assert!(
+        import(&mut plan, &json!({ "app_state": {} }))
+            .unwrap_err()
+            .contains("bond_denom")
+    );
 }
