@@ -62,6 +62,8 @@ pub struct TemplateError {
     pub line: String,
     /// If a name is unknown: that name, and the names that are valid in its place.
     pub unknown: Option<(String, Vec<String>)>,
+    /// Whether the template is too large, or takes too much work.
+    pub exceeds_limit: bool,
 }
 
 impl TemplateError {
@@ -71,6 +73,7 @@ impl TemplateError {
             message: message.to_string(),
             line: String::new(),
             unknown: None,
+            exceeds_limit: false,
         }
     }
 
@@ -233,7 +236,12 @@ impl Variables {
         };
         let line = error.line().and_then(|line| template.lines().nth(line.checked_sub(1)?));
         let line = line.unwrap_or_default().trim().to_owned();
-        Err(TemplateError { message, line, unknown })
+        Err(TemplateError {
+            message,
+            line,
+            unknown,
+            exceeds_limit: false,
+        })
     }
 }
 

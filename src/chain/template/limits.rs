@@ -53,17 +53,16 @@ pub fn remember_refusals<T>(validate: impl FnOnce() -> T) -> T {
 /// Returns the error for a `template` that has exceeded a limit while it was rendered. `limit` completes "the
 /// template exceeds …".
 pub(super) fn refuse(template: &str, limit: &str) -> TemplateError {
-    let error = exceeds(limit);
+    let error = TemplateError {
+        exceeds_limit: true,
+        ..TemplateError::new(format!("the template exceeds {limit}"))
+    };
     REFUSED.with_borrow_mut(|refused| {
         if let Some(refused) = refused {
             refused.insert(hash64(template), error.clone());
         }
     });
     error
-}
-
-fn exceeds(limit: &str) -> TemplateError {
-    TemplateError::new(format!("the template exceeds {limit}"))
 }
 
 /// Describes the limit that `error` stands for, if any. `max_output` is the limit of the [`Output`].

@@ -19,6 +19,10 @@ pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>,
     };
     let help = match &error.unknown {
         Some((name, known)) => did_you_mean(name, known.iter().map(String::as_str)),
+        None if error.exceeds_limit => {
+            "check its loops and split long expressions; generate a large file beforehand, and name it with `from`"
+                .to_owned()
+        }
         None => describe_lookalike(&error.line)
             .unwrap_or_else(|| "`trialnet explain scenario/template` describes the syntax".to_owned()),
     };
