@@ -12,7 +12,7 @@ use trialnet_model::{BackendKind, Capability, Kubernetes, Plan, ScenarioPlan, en
 use trialnet_report::outcome::check_outcome;
 use trialnet_report::run_dir;
 use trialnet_report::summary::{Layout, summary};
-use trialnet_report::ui::printable;
+use trialnet_report::ui::{Color, Ui, printable};
 use trialnet_scenario::LoadedScenario;
 
 use crate::commands::files;
@@ -41,7 +41,13 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
     arguments.test_threads.get_or_insert_with(threads);
     let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
     let list = || -> Result<Vec<Trial>, Failed> {
-        let (backend, seed, mut files) = (env::backend()?, env::seed()?, files::expand(&paths)?);
+        let (backend, seed) = (env::backend()?, env::seed()?);
+        let files::Selection { mut files, skipped, .. } = files::select(&paths)?;
+        if !arguments.list && !arguments.exact {
+            for (path, reason) in skipped {
+                Ui::new(Color::Never).err(&format!("{}: skipped ({reason})", path.display()));
+            }
+        }
         // Nextest starts a process for each test, which must not validate all the other files again.
         if let (true, Some(selected)) = (arguments.exact, &arguments.filter) {
             files.retain(|file| selected.contains(&test_name(file, backend)));

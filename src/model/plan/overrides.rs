@@ -16,7 +16,8 @@ use crate::{Node, NodeName};
 pub struct Overrides {
     /// The chain ID; `None` to derive it from the scenario's name and the seed.
     pub chain_id: Option<String>,
-    /// The text of the scenario's genesis file, if it has one. Large parts are references into `genesis_source`.
+    /// The text of the scenario's genesis file, if it has one. Large parts are references into `genesis_source`. A run
+    /// directory has only `sha256:` and the checksum of that text.
     pub genesis_file: Option<String>,
     /// The file that `genesis_file` refers to; `None` if that text is complete.
     #[serde(skip_serializing_if = "Option::is_none")]

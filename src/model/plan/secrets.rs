@@ -21,6 +21,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::{LazyLock, Mutex};
 
+use sha2::{Digest as _, Sha256};
+
 pub use self::credentials::is_credential;
 pub use self::matcher::{Secret, Secrets};
 pub use self::stream::MaskedWriter;
@@ -75,9 +77,23 @@ pub fn exempt(variable: &str) {
 /// Returns a copy of `plan` to store or show. From now on, the names of its nodes and services are not masked.
 #[must_use]
 pub fn mask_plan(plan: &ScenarioPlan) -> ScenarioPlan {
+    let mut copy = plan.clone();
+    for network in copy.networks_mut() {
+        remove_genesis_file(network);
+    }
     let mut current = lock(&CURRENT);
     *current = current.keeping(plan.networks().iter().flat_map(Plan::target_names).cloned());
-    current.mask_value(plan.clone())
+    current.mask_value(copy)
+}
+
+/// Replaces the text of the user's genesis file, which only the start of a network needs, with its checksum.
+fn remove_genesis_file(plan: &mut Plan) {
+    if let Some(text) = &mut plan.network.overrides.genesis_file {
+        *text = format!("sha256:{}", hex::encode(Sha256::digest(&text)));
+    }
+    if let Some(saved) = &mut plan.saved_from {
+        remove_genesis_file(saved);
+    }
 }
 
 /// Writes a text file, with the secrets of this process masked.

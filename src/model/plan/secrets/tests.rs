@@ -182,6 +182,21 @@ fn two_values_with_one_name_are_told_apart() {
     assert_eq!(&*secrets.unmask(&masked), b"first-value other-value");
 }
 
+#[test]
+fn a_stored_plan_has_only_the_checksum_of_a_genesis_file() {
+    let mut plan = Plan::default();
+    plan.network.overrides.genesis_file = Some("{}".to_owned());
+    assert_eq!(
+        mask_plan(&plan.into())
+            .first()
+            .network
+            .overrides
+            .genesis_file
+            .as_deref(),
+        Some("sha256:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a")
+    );
+}
+
 proptest! {
     #[test]
     fn masking_hides_the_value_and_loses_nothing(
