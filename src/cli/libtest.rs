@@ -27,8 +27,8 @@ use crate::run::{self, RunOptions};
 /// `kubernetes::FILE`.
 ///
 /// A test passes if the verdict is `passed`, or matches the file's `outcome`. It fails if its chain binary or a local
-/// cluster is missing, unless `TRIALNET_SKIP` lists `chains` or `cluster`; it is then ignored. Tests that target cluster
-/// nodes are ignored if that lists `multi-node`. Run directories are created under `target/trialnet`.
+/// cluster is missing, unless `TRIALNET_SKIP` lists `chains` or `cluster`; it is then ignored. Tests that target
+/// cluster nodes are ignored if that lists `multi-node`. Run directories are created under `target/trialnet`.
 ///
 /// Trialnet starts its helper processes from the test binary, so this must be the first call in `main`.
 pub fn libtest_main(paths: &[&str]) -> ExitCode {

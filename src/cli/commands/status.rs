@@ -1,7 +1,7 @@
 //! `trialnet status` and `env`: describe a running network.
 
 use clap::Args;
-use trialnet_report::describe::{format_seconds, keyword, table_with_header};
+use trialnet_report::describe::{format_seconds, keyword, strip_controls, table_with_header};
 use trialnet_report::finding;
 use trialnet_report::run_dir::relative_path;
 use trialnet_report::ui::Ui;
@@ -122,7 +122,7 @@ fn to_row(node: &NodeStatus) -> [String; 7] {
         pod.or(node.pid.map(|pid| pid.to_string())),
         node.height.map(|height| height.to_string()),
         node.peers.map(|peers| peers.to_string()),
-        node.version.clone(),
+        node.version.as_deref().map(strip_controls),
         node.rpc.clone(),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))

@@ -52,6 +52,9 @@ pub fn replace(secrets: Secrets) {
 pub fn add(name: &str, value: &str) {
     let mut current = lock(&CURRENT);
     *current = current.with(Secret::parameter(name, value));
+    for (number, part) in (1..).zip(credentials::in_variable(value)) {
+        *current = current.with(Secret::parameter(&format!("{name}.part{number}"), &part));
+    }
 }
 
 /// Returns whether only the owner of a file may read it.
@@ -113,8 +116,9 @@ fn credentials_in_environment() -> Secrets {
         };
         if is_credential(name, value) {
             found.push(Secret::credential(name, value));
-        } else if let Some(password) = credentials::in_url(value) {
-            found.push(Secret::credential(&format!("{name}.password"), password));
+        }
+        for (number, part) in (1..).zip(credentials::in_variable(value)) {
+            found.push(Secret::credential(&format!("{name}.part{number}"), &part));
         }
     }
     Secrets::new(found)

@@ -26,7 +26,7 @@ pub enum LocalRequest {
     },
     /// Opens the proxies of these links.
     OpenLinks(Vec<LinkDef>),
-    /// Sets the values to mask in the logs of all processes that start from now on. Any node can receive one from another.
+    /// Sets the values to mask in the logs of all later processes, because any node can receive one from another.
     Mask(Secrets),
     /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
     Define(Vec<NodeDef>),

@@ -69,8 +69,8 @@ impl Format {
         self.check_spelling(file, self.used, "")
     }
 
-    /// Checks that no field of `table`, or of its nested tables, is a misspelling of a `known` one that it lacks. `path`
-    /// is the dotted path of `table`, with a final dot.
+    /// Checks that no field of `table`, or of its nested tables, is a misspelling of a `known` one that it lacks.
+    /// `path` is the dotted path of `table`, with a final dot.
     fn check_spelling(&self, table: &Value, known: &[&str], path: &str) -> Result<(), String> {
         for field in fields_of(table) {
             if !known.contains(&field) {

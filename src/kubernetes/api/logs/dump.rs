@@ -16,8 +16,8 @@ use crate::objects::RunScope;
 /// The text in place of a value that is not saved.
 const REDACTED: &str = "not shown";
 
-/// Saves the run's objects in a namespace, without Secrets' values and credentials. Returns an error for each kind of object that
-/// could not be saved.
+/// Saves the run's objects in a namespace, without credentials and the values of Secrets. Returns an error for each
+/// kind of object that could not be saved.
 pub async fn dump(api: &Api, scope: &RunScope, dir: &Path) -> Vec<BoxError> {
     let namespace = &scope.namespace;
     let own = async {

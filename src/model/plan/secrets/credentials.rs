@@ -4,6 +4,8 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use itertools::Itertools as _;
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 /// The length in bytes below which a value is not taken for a credential because of its name, as in `TOKEN=uatom`.
@@ -61,13 +63,35 @@ fn can_be_credential(value: &str) -> bool {
     value.trim().len() >= MIN_CREDENTIAL_LENGTH && !is_path
 }
 
-/// Returns the password in a URL such as `postgres://user:password@host`.
-pub(super) fn in_url(text: &str) -> Option<&str> {
+/// Returns the credentials that are a part of a variable's value: the password of a URL, and the fields of a JSON
+/// document.
+pub(super) fn in_variable(value: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    match serde_json::from_str(value) {
+        Ok(json @ Value::Object(_)) if value.len() <= MAX_KEY_FILE => in_json(&json, false, &mut found),
+        _ => in_url(value, &mut found),
+    }
+    found.retain(|value| can_be_credential(value));
+    found
+}
+
+/// Adds the password in a URL such as `postgres://user:password@host`, as it is written and decoded.
+fn in_url(text: &str, found: &mut Vec<String>) {
+    let Some(password) = find_url_password(text) else {
+        return;
+    };
+    found.push(password.to_owned());
+    let decoded = percent_decode_str(password).decode_utf8_lossy();
+    if decoded != password {
+        found.push(decoded.into_owned());
+    }
+}
+
+fn find_url_password(text: &str) -> Option<&str> {
     let (_, rest) = text.split_once("://")?;
     let authority = rest.split(['/', ' ']).next()?;
     let (user_info, _) = authority.rsplit_once('@')?;
-    let (_, password) = user_info.split_once(':')?;
-    can_be_credential(password).then_some(password)
+    Some(user_info.split_once(':')?.1)
 }
 
 /// Returns the credentials in the `content` of a user's file, if only its owner may read it or if it is named like a
@@ -78,6 +102,17 @@ pub(super) fn in_file(name: &str, content: &[u8], is_private: bool) -> Vec<Strin
     }
     let mut found = Vec::new();
     match str::from_utf8(content) {
+        Ok(text) if name.contains("pgpass") => {
+            let passwords = text.lines().filter_map(|line| line.splitn(5, ':').nth(4));
+            found.extend(passwords.map(|password| password.replace("\\:", ":").replace("\\\\", "\\")));
+        }
+        Ok(text) if name.contains("netrc") => {
+            for (keyword, value) in text.split_whitespace().tuple_windows() {
+                if keyword == "password" {
+                    found.push(unquote(value));
+                }
+            }
+        }
         Ok(text) => in_text(text.trim(), &mut found),
         Err(_) if content.len() <= MAX_BINARY_KEY => {
             found.extend([hex::encode(content), STANDARD_NO_PAD.encode(content)]);
@@ -95,6 +130,8 @@ fn in_text(text: &str, found: &mut Vec<String>) {
         in_json(&json, json.is_array(), found);
     } else if text.contains("PRIVATE KEY-----") {
         found.push(text.to_owned());
+    } else if text.starts_with('<') {
+        in_xml(text, found);
     } else {
         in_lines(text, found);
         if found.is_empty() && !text.contains('\n') {
@@ -107,7 +144,7 @@ fn in_text(text: &str, found: &mut Vec<String>) {
 fn in_json(value: &Value, is_secret: bool, found: &mut Vec<String>) {
     match value {
         Value::String(text) if is_secret => found.push(text.clone()),
-        Value::String(text) => found.extend(in_url(text).map(str::to_owned)),
+        Value::String(text) => in_url(text, found),
         Value::Array(list) if is_secret && list.iter().all(Value::is_number) => {
             found.extend([value.to_string(), value.to_string().replace(',', ", ")]);
         }
@@ -127,6 +164,33 @@ fn in_json(value: &Value, is_secret: bool, found: &mut Vec<String>) {
     }
 }
 
+/// Adds the texts of the elements, and the values of the attributes, that are named like credentials.
+fn in_xml(text: &str, found: &mut Vec<String>) {
+    for element in text.split('<') {
+        let Some((tag, content)) = element.split_once('>') else {
+            continue;
+        };
+        // Attributes are in the odd parts. A value can also name the element, as in `<entry key="password">`.
+        let parts: Vec<&str> = tag.split(['"', '\'']).collect();
+        let mut names_secret = tag.split_whitespace().next().is_some_and(is_credential_name);
+        for (before, value) in parts.iter().tuples() {
+            let name = before
+                .trim_end_matches(['=', ' '])
+                .rsplit(' ')
+                .next()
+                .unwrap_or_default();
+            if ["name", "key"].contains(&name) {
+                names_secret |= is_credential_name(value);
+            } else if is_credential_name(name) || names_secret && name == "value" {
+                found.push((*value).to_owned());
+            }
+        }
+        if names_secret && !tag.starts_with('/') {
+            found.push(content.trim().to_owned());
+        }
+    }
+}
+
 /// Adds the values of lines such as `DB_PASSWORD=…` or `token: "…"`, as in a dotenv, TOML or YAML file, and the lines
 /// that are indented below such a name.
 fn in_lines(text: &str, found: &mut Vec<String>) {
@@ -140,7 +204,7 @@ fn in_lines(text: &str, found: &mut Vec<String>) {
         let indent = line.len() - line.trim_start().len();
         let is_continued = open_at.is_some_and(|open| indent > open || indent == open && content.starts_with("- "));
         let content = content.trim_prefix("- ").trim_prefix("export ");
-        found.extend(in_url(content).map(str::to_owned));
+        in_url(content, found);
         if is_continued {
             found.push(unquote(content.split_once(": ").map_or(content, |(_, value)| value)));
             continue;

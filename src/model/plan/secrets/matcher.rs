@@ -121,7 +121,7 @@ impl Secrets {
 
     pub(super) fn without_credential(&self, name: &str) -> Self {
         let mut secrets = self.index.secrets.clone();
-        secrets.retain(|secret| secret.is_parameter || secret.name != name);
+        secrets.retain(|secret| secret.is_parameter || secret.name.split('.').next() != Some(name));
         self.with_secrets(secrets)
     }
 

@@ -154,6 +154,19 @@ fn only_the_credentials_of_a_file_are_secret() {
             true,
             &["two words", "a1b2c3d4"],
         ),
+        (".pgpass", "db:5432:*:me:hun\\:ter22\n", true, &["hun:ter22"]),
+        (
+            ".netrc",
+            "machine db\nlogin indexer\npassword hunter22",
+            true,
+            &["hunter22"],
+        ),
+        (
+            "db.xml",
+            "<db token='a1b2c3' host='database'><password>hunter22</password><p name=\"secret\" value=\"d4e5f6\"/></db>",
+            true,
+            &["a1b2c3", "hunter22", "d4e5f6"],
+        ),
         ("tls.pem", pem, true, &[pem]),
         (
             ".env",
@@ -172,6 +185,20 @@ fn only_the_credentials_of_a_file_are_secret() {
     }
     let binary = credentials::in_file("node.key", b"\x9f\x83\xc1\xd2\xe4\xb5", false);
     assert_eq!(binary, ["9f83c1d2e4b5", "n4PB0uS1"]);
+}
+
+#[test]
+fn the_credentials_inside_a_variable_are_found() {
+    for (value, found) in [
+        ("redis://:Hy7%40mC4@127.0.0.1:6379/0", &["Hy7%40mC4", "Hy7@mC4"][..]),
+        (
+            r#"{"client_id": "pipeline", "client_secret": "Gq5sLw8e"}"#,
+            &["Gq5sLw8e"],
+        ),
+        ("http://localhost:26657/a@b", &[]),
+    ] {
+        assert_eq!(credentials::in_variable(value), found);
+    }
 }
 
 #[test]
