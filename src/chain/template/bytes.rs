@@ -25,7 +25,7 @@ pub(super) fn add_filters(environment: &mut Environment<'_>) {
     environment.add_filter("b64decode", decode_base64);
     environment.add_filter("base58", encode_base58);
     environment.add_filter("self_signed", |state: &State<'_, '_>, private: &Value| {
-        state.consume_fuel(2 * CURVE_FUEL)?;
+        state.consume_fuel(3 * CURVE_FUEL)?;
         let key = p256::ecdsa::SigningKey::from_slice(&as_private_key(private)?).map_err(invalid)?;
         Ok::<_, Error>(Value::from(BTreeMap::from(super::tls::describe_self_signed(&key))))
     });

@@ -50,11 +50,16 @@ pub fn replace(secrets: Secrets) {
 
 /// Adds the `value` of a parameter to the secrets of this process. `name` is shown in its place.
 pub fn add(name: &str, value: &str) {
-    let mut current = lock(&CURRENT);
-    *current = current.with(Secret::parameter(name, value));
-    for (number, part) in (1..).zip(credentials::in_variable(value)) {
-        *current = current.with(Secret::parameter(&format!("{name}.part{number}"), &part));
+    let mut added = vec![Secret::parameter(name, value)];
+    for (number, part) in (1..).zip(credentials::in_variable(value, true)) {
+        added.push(Secret::parameter(&format!("{name}.part{number}"), &part));
     }
+    add_all(added);
+}
+
+fn add_all(secrets: Vec<Secret>) {
+    let mut current = lock(&CURRENT);
+    *current = current.with(secrets);
 }
 
 /// Returns whether only the owner of a file may read it.
@@ -66,9 +71,9 @@ pub(crate) fn is_private_file(path: &Path) -> bool {
 pub fn add_file(path: &Path, content: &[u8]) {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let name = name.replace(|char: char| !char.is_ascii_alphanumeric() && !"._-".contains(char), "_");
-    for value in credentials::in_file(&name, content, is_private_file(path)) {
-        add(&format!("{name:.64}"), &value);
-    }
+    let found = credentials::in_file(&name, content, is_private_file(path));
+    let name = format!("{name:.64}");
+    add_all(found.iter().map(|value| Secret::parameter(&name, value)).collect());
 }
 
 /// Stops masking the environment `variable`, unless a scenario has made it a secret parameter.
@@ -114,10 +119,11 @@ fn credentials_in_environment() -> Secrets {
         let (Some(name), Some(value)) = (name.to_str(), value.to_str()) else {
             continue;
         };
-        if is_credential(name, value) {
+        let is_secret = is_credential(name, value);
+        if is_secret {
             found.push(Secret::credential(name, value));
         }
-        for (number, part) in (1..).zip(credentials::in_variable(value)) {
+        for (number, part) in (1..).zip(credentials::in_variable(value, is_secret)) {
             found.push(Secret::credential(&format!("{name}.part{number}"), &part));
         }
     }

@@ -34,6 +34,10 @@ const DESCRIBING_WORDS: [&str; 16] = [
 const MAX_KEY_FILE: usize = 64 << 10;
 /// The size in bytes above which a binary file is not a key.
 const MAX_BINARY_KEY: usize = 4 << 10;
+/// The number of characters from which a word in a line of its own is taken for a key.
+const MIN_BARE_KEY: usize = 20;
+/// The length of the shortest BIP-39 mnemonic.
+const MIN_MNEMONIC_WORDS: usize = 12;
 
 /// Returns whether the variable or parameter `name` is named like a credential, and `value` can be one.
 #[must_use]
@@ -63,13 +67,18 @@ fn can_be_credential(value: &str) -> bool {
     value.trim().len() >= MIN_CREDENTIAL_LENGTH && !is_path
 }
 
-/// Returns the credentials that are a part of a variable's value: the password of a URL, and the fields of a JSON
-/// document.
-pub(super) fn in_variable(value: &str) -> Vec<String> {
+/// Returns the credentials that are a part of a variable's value: the password of a URL, the fields of a JSON document
+/// and, if the whole value `is_secret`, the items of a list.
+pub(super) fn in_variable(value: &str, is_secret: bool) -> Vec<String> {
     let mut found = Vec::new();
     match serde_json::from_str(value) {
         Ok(json @ Value::Object(_)) if value.len() <= MAX_KEY_FILE => in_json(&json, false, &mut found),
-        _ => in_url(value, &mut found),
+        _ => {
+            in_url(value, &mut found);
+            if is_secret && value.contains(',') {
+                found.extend(value.split(',').map(unquote));
+            }
+        }
     }
     found.retain(|value| can_be_credential(value));
     found
@@ -134,10 +143,27 @@ fn in_text(text: &str, found: &mut Vec<String>) {
         in_xml(text, found);
     } else {
         in_lines(text, found);
-        if found.is_empty() && !text.contains('\n') {
-            found.push(text.to_owned());
+        let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| has_content(line)).collect();
+        if found.is_empty() && lines.len() == 1 {
+            found.push(lines[0].to_owned());
+        } else {
+            found.extend(lines.into_iter().filter(|line| is_bare_key(line)).map(str::to_owned));
         }
     }
+}
+
+fn has_content(line: &str) -> bool {
+    !line.is_empty() && !line.starts_with('#')
+}
+
+/// Returns whether a line is nothing but a key in hex or base64, or a mnemonic.
+fn is_bare_key(line: &str) -> bool {
+    let encoded = line.trim_end_matches('=');
+    let is_encoded = encoded
+        .chars()
+        .all(|char| char.is_ascii_alphanumeric() || "+/_-".contains(char));
+    let is_words = line.chars().all(|char| char.is_ascii_lowercase() || char == ' ');
+    is_encoded && encoded.len() >= MIN_BARE_KEY || is_words && line.split(' ').count() >= MIN_MNEMONIC_WORDS
 }
 
 /// Adds the values below the fields that are named like credentials.
@@ -198,7 +224,7 @@ fn in_lines(text: &str, found: &mut Vec<String>) {
     let mut open_at = None;
     for line in text.lines() {
         let content = line.trim();
-        if content.is_empty() || content.starts_with('#') {
+        if !has_content(content) {
             continue;
         }
         let indent = line.len() - line.trim_start().len();

@@ -9,9 +9,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use aho_corasick::AhoCorasick;
+use indexmap::IndexMap;
 use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -65,14 +66,15 @@ impl Secret {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(from = "Vec<Secret>", into = "Vec<Secret>")]
 pub struct Secrets {
-    index: Arc<Index>,
+    secrets: Arc<[Secret]>,
+    /// Built at its first use, because the key files of a network are added one by one.
+    index: Arc<OnceLock<Index>>,
     /// The names of nodes and services, which identify them in records and file names even if a password is the same.
     kept_names: Arc<BTreeSet<String>>,
 }
 
 #[derive(Default)]
 struct Index {
-    secrets: Vec<Secret>,
     spellings: Vec<Spelling>,
     /// For each pattern of `searcher`: the position of its spelling, and its offset in that.
     pieces: Vec<(usize, usize)>,
@@ -101,34 +103,45 @@ impl Secrets {
         Self::from(Vec::from_iter(secrets))
     }
 
-    pub(super) fn with(&self, mut secret: Secret) -> Self {
-        // Two files can have one name, but a reference must stand for one value.
-        let name = secret.name.clone();
-        let mut number = 1;
-        while (self.index.secrets.iter()).any(|other| other.name == secret.name && other.value != secret.value) {
-            number += 1;
-            secret.name = format!("{name}.{number}");
+    pub(super) fn with(&self, added: Vec<Secret>) -> Self {
+        let mut by_name: IndexMap<String, Secret> = IndexMap::new();
+        for secret in self.secrets.iter() {
+            by_name.insert(secret.name.clone(), secret.clone());
         }
-        if self.index.secrets.contains(&secret) {
+        let mut is_changed = false;
+        for mut secret in added {
+            // A file can have several values, and two files one name, but a reference must stand for one value.
+            let name = secret.name.clone();
+            let mut number = 1;
+            while by_name
+                .get(&secret.name)
+                .is_some_and(|other| other.value != secret.value)
+            {
+                number += 1;
+                secret.name = format!("{name}.{number}");
+            }
+            is_changed |= by_name.get(&secret.name) != Some(&secret);
+            by_name.insert(secret.name.clone(), secret);
+        }
+        if !is_changed {
             return self.clone();
         }
-        let mut secrets = self.index.secrets.clone();
-        secrets.retain(|other| other.name != secret.name || other.value != secret.value);
+        let mut secrets: Vec<Secret> = by_name.into_values().collect();
         // Of two variables with the same value, the reference names the first.
-        secrets.insert(0, secret);
+        secrets.sort_by_key(|secret| !secret.is_parameter);
         self.with_secrets(secrets)
     }
 
     pub(super) fn without_credential(&self, name: &str) -> Self {
-        let mut secrets = self.index.secrets.clone();
+        let mut secrets = self.secrets.to_vec();
         secrets.retain(|secret| secret.is_parameter || secret.name.split('.').next() != Some(name));
         self.with_secrets(secrets)
     }
 
     pub(super) fn keeping(&self, names: impl Iterator<Item = String>) -> Self {
         Self {
-            index: Arc::clone(&self.index),
             kept_names: Arc::new(self.kept_names.iter().cloned().chain(names).collect()),
+            ..self.clone()
         }
     }
 
@@ -139,23 +152,27 @@ impl Secrets {
         }
     }
 
+    fn index(&self) -> &Index {
+        self.index.get_or_init(|| Index::new(&self.secrets))
+    }
+
     /// Returns whether there is no secret.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.index.secrets.is_empty()
+        self.secrets.is_empty()
     }
 
     /// Returns whether a scenario uses one of the secrets.
     #[must_use]
     pub fn has_parameters(&self) -> bool {
-        self.index.secrets.iter().any(|secret| secret.is_parameter)
+        self.secrets.iter().any(|secret| secret.is_parameter)
     }
 
     /// Returns the spellings of the secret `name`; none if it is unknown.
     pub fn spellings_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        let spellings = self.index.spellings.iter();
+        let spellings = self.index().spellings.iter();
         spellings
-            .filter(move |spelling| self.index.secrets[spelling.secret].name == name)
+            .filter(move |spelling| self.secrets[spelling.secret].name == name)
             .map(|spelling| spelling.text.as_str())
     }
 
@@ -237,8 +254,8 @@ impl Secrets {
     /// Returns the length of the longest end of `text` with which a spelling begins.
     fn longest_beginning(&self, text: &[u8]) -> usize {
         let mut longest = 0;
-        for spelling in &self.index.spellings {
-            let secret = &self.index.secrets[spelling.secret];
+        for spelling in &self.index().spellings {
+            let secret = &self.secrets[spelling.secret];
             // Otherwise the last letter of almost any unfinished line would be held back.
             let is_likely = secret.is_parameter && spelling.text == secret.value;
             let least = if is_likely { 1 } else { MIN_BEGINNING };
@@ -286,12 +303,12 @@ impl Secrets {
 
     /// Returns the occurrences in order, without overlaps.
     fn find(&self, text: &[u8]) -> Vec<Found> {
-        let Some(searcher) = &self.index.searcher else {
+        let Some(searcher) = &self.index().searcher else {
             return Vec::new();
         };
         let mut candidates: Vec<Found> = Vec::new();
         for piece in searcher.find_overlapping_iter(text) {
-            let (spelling, offset) = self.index.pieces[piece.pattern().as_usize()];
+            let (spelling, offset) = self.index().pieces[piece.pattern().as_usize()];
             candidates.extend(self.extend(text, piece.start(), spelling, offset));
         }
         if candidates.is_empty() {
@@ -325,7 +342,7 @@ impl Secrets {
     /// Extends a match, in which byte `start` of `text` is byte `offset` of a spelling, in both directions. Returns
     /// `None` if it is too short to be masked.
     fn extend(&self, text: &[u8], start: usize, spelling: usize, offset: usize) -> Option<Found> {
-        let bytes = self.index.spellings[spelling].text.as_bytes();
+        let bytes = self.index().spellings[spelling].text.as_bytes();
         let backwards = text[..start].iter().rev().zip(bytes[..offset].iter().rev());
         let before = backwards.take(PIECE).take_while(|(one, other)| one == other).count();
         // The previous piece has matched too, and has been extended.
@@ -345,14 +362,14 @@ impl Secrets {
     }
 
     fn is_whole(&self, found: &Found) -> bool {
-        found.at.len() == self.index.spellings[found.spelling].text.len()
+        found.at.len() == self.index().spellings[found.spelling].text.len()
     }
 
     fn replace(&self, text: &[u8], all: &[Found]) -> Vec<u8> {
         let mut masked = Vec::with_capacity(text.len());
         let mut copied = 0;
         for found in all {
-            let label = &self.index.spellings[found.spelling].label;
+            let label = &self.index().spellings[found.spelling].label;
             let reference = if self.is_whole(found) {
                 super::reference(label)
             } else {
@@ -379,15 +396,14 @@ impl Secrets {
     }
 
     fn spelling_with_label(&self, label: &str) -> Option<&[u8]> {
-        let found = self.index.spellings.iter().find(|spelling| spelling.label == label)?;
+        let found = self.index().spellings.iter().find(|spelling| spelling.label == label)?;
         Some(found.text.as_bytes())
     }
 }
 
-impl From<Vec<Secret>> for Secrets {
-    fn from(mut secrets: Vec<Secret>) -> Self {
-        secrets.retain(|secret| !secret.value.is_empty());
-        let mut index = Index::default();
+impl Index {
+    fn new(secrets: &[Secret]) -> Self {
+        let mut index = Self::default();
         let mut patterns = Vec::new();
         for (position, secret) in secrets.iter().enumerate() {
             for (suffix, text) in spellings(&secret.value) {
@@ -404,25 +420,31 @@ impl From<Vec<Secret>> for Secrets {
             }
         }
         if !patterns.is_empty() {
-            index.searcher = Some(AhoCorasick::new(patterns).expect("an environment is far below the size limits"));
+            index.searcher = Some(AhoCorasick::new(patterns).expect("the limit is two billion patterns"));
         }
-        index.secrets = secrets;
+        index
+    }
+}
+
+impl From<Vec<Secret>> for Secrets {
+    fn from(mut secrets: Vec<Secret>) -> Self {
+        secrets.retain(|secret| !secret.value.is_empty());
         Self {
-            index: Arc::new(index),
-            kept_names: Arc::default(),
+            secrets: secrets.into(),
+            ..Self::default()
         }
     }
 }
 
 impl From<Secrets> for Vec<Secret> {
     fn from(secrets: Secrets) -> Self {
-        secrets.index.secrets.clone()
+        secrets.secrets.to_vec()
     }
 }
 
 impl PartialEq for Secrets {
     fn eq(&self, other: &Self) -> bool {
-        self.index.secrets == other.index.secrets
+        self.secrets == other.secrets
     }
 }
 

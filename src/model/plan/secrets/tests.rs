@@ -167,6 +167,17 @@ fn only_the_credentials_of_a_file_are_secret() {
             true,
             &["a1b2c3", "hunter22", "d4e5f6"],
         ),
+        (
+            "accounts.txt",
+            "0x0123456789abcdef0123\n0xfedcba9876543210fedc\na b c d e f g h i j k l\nmain()",
+            true,
+            &[
+                "0x0123456789abcdef0123",
+                "0xfedcba9876543210fedc",
+                "a b c d e f g h i j k l",
+            ],
+        ),
+        ("faucet.txt", "# do not share\nhunter22", true, &["hunter22"]),
         ("tls.pem", pem, true, &[pem]),
         (
             ".env",
@@ -197,13 +208,17 @@ fn the_credentials_inside_a_variable_are_found() {
         ),
         ("http://localhost:26657/a@b", &[]),
     ] {
-        assert_eq!(credentials::in_variable(value), found);
+        assert_eq!(credentials::in_variable(value, false), found);
     }
+    assert_eq!(
+        credentials::in_variable("mu0a1b2c, mu9f8e7d", true),
+        ["mu0a1b2c", "mu9f8e7d"]
+    );
 }
 
 #[test]
 fn two_values_with_one_name_are_told_apart() {
-    let secrets = secrets(&[("key", "first-value")]).with(Secret::parameter("key", "other-value"));
+    let secrets = secrets(&[("key", "first-value")]).with(vec![Secret::parameter("key", "other-value")]);
     let masked = secrets.mask(b"first-value other-value");
     assert_eq!(&*masked, b"<secret:key> <secret:key.2>");
     assert_eq!(&*secrets.unmask(&masked), b"first-value other-value");
