@@ -144,14 +144,14 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
         }
     }
     assert!(
-        output_text.contains("time between blocks") && output_text.contains("seed 3 for all runs"),
+        output_text.contains("block_time.p50") && output_text.contains("seed 3 for all runs"),
         "{output_text}"
     );
     let output = call(dir.path(), &["report", "runs/again-v-1", "runs/again-v-2-2"]);
     let output_text = transcript(&output);
     assert_eq!(output.status.code(), Some(0), "{output_text}");
     for row in [
-        "----- stdout\n| | again-v-1 | again-v-2-2 |",
+        "----- stdout\n|  | again-v-1 | again-v-2-2 |",
         "| verdict | passed | passed |",
         "| scenario | again-v-1 | again-v-2 |",
         "| seed | 3 | 3 |",
