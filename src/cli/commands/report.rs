@@ -90,7 +90,9 @@ fn compare(args: &ReportArgs, ui: &Ui) -> Result {
     } else {
         ui.out(&comparison.to_markdown(&results));
     }
-    Ok(exit::worst(results.iter().map(|result| exit::code(result.verdict))))
+    // A comparison without thresholds has succeeded too.
+    let codes = results.iter().map(|result| exit::code(result.verdict));
+    Ok(exit::worst(codes.chain([exit::PASSED])))
 }
 
 fn write_file(file: &Path, text: &str, ui: &Ui) -> Result<()> {
