@@ -162,7 +162,10 @@ fn runs_of_a_matrix_are_repeated_and_compared() {
     let output = call(dir.path(), &arguments);
     assert_eq!(output.status.code(), Some(0), "{}", transcript(&output));
     let page = std::fs::read_to_string(dir.path().join("both.html")).unwrap();
-    assert!(page.contains("<th>again-v-1</th><th>again-v-1-2</th>"), "{page}");
+    assert!(
+        page.contains(r#"<th scope="col">again-v-1<th scope="col">again-v-1-2"#),
+        "{page}"
+    );
 }
 
 #[test]
