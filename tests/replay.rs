@@ -34,7 +34,7 @@ fn main() -> ExitCode {
 /// single network other than the devnode has a test.
 fn trials() -> Result<Vec<Trial>, Failed> {
     let mut trials = Vec::new();
-    for file in trialnet_cli::commands::files::expand(&[SCENARIOS.into()])? {
+    for file in trialnet_cli::commands::files::select(&[SCENARIOS.into()])?.files {
         let scenario: toml::Value = toml::from_str(&fs::read_to_string(&file)?)?;
         let is_real_chain = |network: &toml::Value| network["chain"].as_str() != Some("devnode");
         let is_recordable = is_recording() && scenario.get("network").is_some_and(is_real_chain);

@@ -271,7 +271,7 @@ pub(super) fn line_column(source: &str, at: usize) -> (usize, usize) {
 }
 
 /// Returns help text that names a character in `line` that only looks like a space or a quote, if there is one. Web
-/// pages and word processors insert them.
+/// pages and rich-text editors insert them.
 pub(super) fn describe_lookalike(line: &str) -> Option<String> {
     for character in line.chars() {
         let (kind, ascii) = match character {

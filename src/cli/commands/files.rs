@@ -19,14 +19,6 @@ pub struct Selection {
     searched: BTreeSet<PathBuf>,
 }
 
-/// Returns the [`Selection::files`] of `paths`.
-///
-/// # Errors
-/// As [`select`].
-pub fn expand(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
-    Ok(select(paths)?.files)
-}
-
 /// Selects the given files and every `*.toml` under the given directories, following links. Hidden entries and caches
 /// (marked by `CACHEDIR.TAG`, like Cargo's `target`) are not searched. Chain definitions and cluster files are skipped
 /// unless given explicitly, and so is an incomplete base that another of the files extends.
@@ -135,7 +127,7 @@ mod tests {
 
     fn expanded(temp: &tempfile::TempDir, paths: &[&str]) -> Vec<String> {
         let paths: Vec<PathBuf> = paths.iter().map(|path| temp.path().join(path)).collect();
-        let files = expand(&paths).unwrap();
+        let files = select(&paths).unwrap().files;
         files
             .iter()
             .map(|file| file.strip_prefix(temp.path()).unwrap().display().to_string())
@@ -185,7 +177,7 @@ mod tests {
 
     #[test]
     fn error_names_missing_path() {
-        let error = expand(&[PathBuf::from("no/such.toml")]).unwrap_err();
+        let error = select(&[PathBuf::from("no/such.toml")]).unwrap_err();
         assert_eq!(error.to_string(), "no such file or directory: no/such.toml");
     }
 }
