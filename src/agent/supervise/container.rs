@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -118,7 +117,7 @@ fn try_run(spec: &Path) -> io::Result<u8> {
     }
     #[cfg(target_os = "linux")]
     while spec.needs_fuse && !crate::data::disk::is_mounted(&spec.home) {
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(std::time::Duration::from_millis(50));
     }
     // The node runs as the same user. This keeps it from tracing the supervisor or reading the token from its memory.
     #[cfg(target_os = "linux")]
