@@ -4,6 +4,7 @@
 
 use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// The environment variable with the path of the file to which the SDK writes.
 pub const OUTPUT_VARIABLE: &str = "ANTITHESIS_SDK_LOCAL_OUTPUT";
@@ -39,10 +40,9 @@ struct Assertion {
     /// `false` only declares the assertion.
     hit: bool,
     must_hit: bool,
-    #[serde(default)]
-    location: Value,
-    #[serde(default)]
-    details: Value,
+    // These two are parsed separately, so that an unusual value in them cannot hide a violation.
+    location: Option<Box<RawValue>>,
+    details: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
@@ -56,12 +56,44 @@ enum AssertType {
 /// Returns the log lines for the assertions in a line of the SDK's output. An SDK may write the line break separately,
 /// so the events of concurrent processes can share a line.
 pub fn to_log_lines(json: &[u8]) -> impl Iterator<Item = String> {
-    let events = serde_json::Deserializer::from_slice(json).into_iter::<Line>();
-    events.filter_map(move |event| match event {
-        Ok(event) => event.antithesis_assert.as_ref().map(describe),
-        // The whole line is quoted, because a part of a secret would not be masked.
-        Err(error) => Some(format!("{INVALID}{error}: {}", String::from_utf8_lossy(json).trim())),
-    })
+    let line = String::from_utf8_lossy(json);
+    let strict = quote_non_finite_numbers(&line);
+    let mut lines = Vec::new();
+    for event in serde_json::Deserializer::from_str(&strict).into_iter::<Line>() {
+        match event {
+            Ok(event) => lines.extend(event.antithesis_assert.as_ref().map(describe)),
+            // The whole line is quoted, because a part of a secret would not be masked.
+            Err(error) => lines.push(format!("{INVALID}{error}: {}", line.trim())),
+        }
+    }
+    lines.into_iter()
+}
+
+/// Turns `NaN`, `-Infinity`, `+Inf` and the like into strings. JSON has no such numbers, but many programs write them.
+fn quote_non_finite_numbers(json: &str) -> String {
+    let mut strict = String::new();
+    let mut in_string = false;
+    let mut is_escaped = false;
+    let is_delimiter = |char: char| !char.is_ascii_alphanumeric() && !"+-.".contains(char);
+    for piece in json.split_inclusive(is_delimiter) {
+        let word = piece.trim_end_matches(is_delimiter);
+        let delimiter = &piece[word.len()..];
+        if !in_string && word.parse().is_ok_and(|number: f64| !number.is_finite()) {
+            strict.extend(["\"", word, "\"", delimiter]);
+        } else {
+            strict.push_str(piece);
+        }
+        is_escaped &= word.is_empty();
+        in_string ^= delimiter == "\"" && !is_escaped;
+        is_escaped = delimiter == "\\" && !is_escaped;
+    }
+    strict
+}
+
+/// Returns null for a value that is missing or cannot be represented.
+fn parse_or_null(raw: Option<&RawValue>) -> Value {
+    raw.and_then(|raw| serde_json::from_str(raw.get()).ok())
+        .unwrap_or_default()
 }
 
 fn describe(assertion: &Assertion) -> String {
@@ -81,6 +113,8 @@ fn describe(assertion: &Assertion) -> String {
     if assertion.hit && is_true {
         format!("{REACHED}{message}")
     } else if assertion.hit && is_required {
+        let location = parse_or_null(location.as_deref());
+        let details = parse_or_null(details.as_deref());
         let location = (location["file"].as_str()).map(|file| format!("; at {file}:{}", location["begin_line"]));
         let details = (!details.is_null()).then(|| format!("; details: {details}"));
         format!(
@@ -120,5 +154,29 @@ mod tests {
             assert!(lines.len() == 1 && lines[0].starts_with(prefix), "{json}: {lines:?}");
         }
         assert_eq!(to_log_lines(br#"{"antithesis_setup": {}}"#).count(), 0);
+    }
+
+    #[test]
+    fn unusual_details_do_not_hide_a_violation() {
+        let nested = "[".repeat(200) + &"]".repeat(200);
+        for (details, shown) in [
+            (&br#"{"ratio": NaN}"#[..], r#"; details: {"ratio":"NaN"}"#),
+            (
+                b"[-Infinity,+Inf,-nan,1e999,1.5]",
+                r#"; details: ["-Infinity","+Inf","-nan","1e999",1.5]"#,
+            ),
+            (
+                br#"["a \" NaN \n", "\\", NaN]"#,
+                r#"; details: ["a \" NaN \n","\\","NaN"]"#,
+            ),
+            (b"\"\xff\"", "; details: \"\u{fffd}\""),
+            (br#""\ud800""#, ""),
+            (nested.as_bytes(), ""),
+        ] {
+            let fields = br#""assert_type": "always", "message": "m", "hit": true, "must_hit": true"#;
+            let start = br#"{"antithesis_assert": {"condition": false, "details": "#;
+            let json = [start, details, b", ", fields, b"}}"].concat();
+            assert_eq!(Vec::from_iter(to_log_lines(&json)), [format!("{FAILED}m{shown}")]);
+        }
     }
 }
