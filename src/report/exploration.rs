@@ -24,11 +24,17 @@ pub struct Group {
     pub rate: Option<(usize, usize)>,
 }
 
-/// The sum of an exploration's entries.
+/// The sum of an exploration's entries since its inputs last changed.
 #[derive(Clone, Debug, Default)]
 pub struct Results {
     known: Vec<String>,
+    /// The latest checksum of each input, by name.
+    inputs: BTreeMap<String, String>,
+    /// The failures of the chain with earlier inputs that have not been run again, by signature ID.
+    outdated: IndexMap<String, Failure>,
+    /// The seeds of all candidates, including those with earlier inputs.
     seeds: BTreeSet<u64>,
+    candidates: usize,
     /// How many candidates used a feature and had a verdict on the chain.
     judged: usize,
     /// The groups by signature ID, in the order in which they were found.
@@ -76,16 +82,56 @@ impl Results {
                 group.example = reproducer.failure.clone();
                 group.rate = (reproducer.reruns > 0).then_some((reproducer.reproduced, reproducer.reruns));
             }
+            Entry::Inputs(inputs) => return self.add_inputs(inputs),
+            Entry::Fixed(id) => return self.outdated.shift_remove(id).is_some(),
             _ => return false,
         }
         true
     }
 
+    fn add_inputs(&mut self, inputs: &BTreeMap<String, String>) -> bool {
+        if !self.changed_inputs(inputs).is_empty() {
+            for (id, group) in std::mem::take(&mut self.groups) {
+                if group.example.blames_chain {
+                    self.outdated.insert(id, group.example);
+                }
+            }
+            self.candidates = 0;
+            self.judged = 0;
+            self.uses.clear();
+            self.goals.clear();
+        }
+        let before = self.inputs.clone();
+        self.inputs.extend(inputs.clone());
+        self.inputs != before
+    }
+
+    /// Returns the names of the `inputs` that have had another checksum so far.
+    #[must_use]
+    pub fn changed_inputs<'a>(&self, inputs: &'a BTreeMap<String, String>) -> Vec<&'a str> {
+        let mut changed = Vec::new();
+        for (name, checksum) in inputs {
+            if self.inputs.get(name).is_some_and(|earlier| earlier != checksum) {
+                changed.push(name.as_str());
+            }
+        }
+        changed
+    }
+
+    /// Returns the failures with earlier inputs that are not known, and have not been run again.
+    pub fn outdated_failures(&self) -> impl Iterator<Item = &Failure> {
+        self.outdated
+            .values()
+            .filter(|failure| !self.known.contains(&failure.id))
+    }
+
     fn add_candidate(&mut self, result: &CandidateResult) {
+        self.candidates += 1;
         for (goal, is_reached) in &result.goals {
             *self.goals.entry(goal.clone()).or_default() |= is_reached;
         }
         if let Some(failure) = &result.failure {
+            self.outdated.shift_remove(&failure.id);
             let new = || Group {
                 example: failure.clone(),
                 seeds: Vec::new(),
@@ -118,10 +164,16 @@ impl Results {
         self.seeds.contains(&seed)
     }
 
-    /// Returns the number of candidates that have run.
+    /// Returns whether any candidate has run, with any inputs.
     #[must_use]
-    pub fn candidates(&self) -> usize {
-        self.seeds.len()
+    pub fn has_history(&self) -> bool {
+        !self.seeds.is_empty()
+    }
+
+    /// Returns the number of candidates that have run with the current inputs.
+    #[must_use]
+    pub const fn candidates(&self) -> usize {
+        self.candidates
     }
 
     /// Returns the number of candidates that had a verdict on the chain, without the runs of the base itself.
@@ -300,5 +352,34 @@ mod tests {
         let (explored, unexplored) = page.split_once("Not explored").unwrap();
         assert!(explored.contains("kill") && !explored.contains("pause") && unexplored.contains("pause"));
         assert!(page.contains("&lt;script&gt;") && !page.contains("<script>"));
+    }
+
+    #[test]
+    fn a_changed_input_sets_all_results_aside_until_their_failures_have_run_again() {
+        let inputs = |name: &str, checksum: &str| Entry::Inputs([(name.into(), checksum.into())].into());
+        let mut results = Results::new(vec!["old".into()]);
+        for (seed, failure) in [
+            (1, ("a", true)),
+            (2, ("b", true)),
+            (3, ("old", true)),
+            (4, ("host", false)),
+        ] {
+            results.add(&entry(seed, "kill", Some(failure)));
+        }
+        assert!(results.add(&inputs("node", "1")) && !results.add(&inputs("node", "1")));
+        assert!(results.add(&inputs("next release", "2")));
+        assert_eq!(results.new_groups().count(), 2);
+
+        assert!(results.add(&inputs("node", "3")));
+        assert_eq!(results.totals(), Results::default().totals());
+        assert_eq!((results.outdated_failures().count(), results.judged()), (2, 0));
+        assert!(results.has_seed(1));
+
+        results.add(&entry(5, "kill", Some(("a", true))));
+        results.add(&Entry::Fixed("b".into()));
+        assert_eq!(
+            (results.outdated_failures().count(), results.new_groups().count()),
+            (0, 1)
+        );
     }
 }

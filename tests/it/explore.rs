@@ -105,6 +105,16 @@ fn a_bug_is_found_shrunk_and_then_known() {
     );
     assert!(run_command(dir, explore, 0).contains("4 candidates: 2 passed, 2 failed"));
 
+    // A new binary may or may not have the bug.
+    let base = fs::read_to_string(dir.join("base.toml")).unwrap();
+    fs::write(dir.join("base.toml"), base.replace("known = ", "# known = ")).unwrap();
+    let resume = format!("{explore} --shrink-runs 0");
+    append(&dir.join("node"), "# rebuilt\n");
+    assert!(run_command(dir, &resume, 100).contains("3 candidates: 1 passed, 2 failed"));
+    write_node(dir, &NODE.replace("first=false", "first=true"));
+    assert!(run_command(dir, &resume, 0).contains("no longer occurs"));
+    assert!(!file.exists());
+
     append(&dir.join("base.toml"), "[load]\nrate = 1\n");
     assert!(run_command(dir, explore, 2).contains("another base"));
 }

@@ -17,6 +17,7 @@ use super::scenarios::LoadArgs;
 use super::session::parse_duration;
 use crate::error::{CommandError, Result};
 use crate::exit;
+use crate::explore::inputs::hash_inputs;
 use crate::explore::pods;
 use crate::explore::runner::Runner;
 use crate::explore::search::{Limits, Search};
@@ -102,6 +103,7 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
         }
     };
     let store = Store::open(&dir, Arc::clone(&generator), ui.clone(), args.worker_until.is_some())?;
+    store.set_inputs(hash_inputs(&generator, args.image.as_deref()))?;
     let limits = Limits {
         deadline: match args.worker_until {
             Some(seconds) => UNIX_EPOCH + Duration::from_secs(seconds.into()),
@@ -128,6 +130,10 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
         let results = store.results();
         ui.out(&format!("\n{}", results.summary(&dir)));
         codes.extend(results.new_groups().map(|_| exit::SCENARIO_FAILED));
+        for failure in results.outdated_failures() {
+            ui.err(&format!("{} has not been checked again; resume to do so", failure.id));
+            codes.push(exit::INCONCLUSIVE);
+        }
         if results.judged() <= results.unjudged() {
             ui.err("too few candidates were judged for the exploration to pass");
             codes.push(exit::INCONCLUSIVE);

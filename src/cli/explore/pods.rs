@@ -28,6 +28,10 @@ pub(crate) async fn explore(
     count: usize,
     image: Option<String>,
 ) -> Result<()> {
+    if store.results().outdated_failures().next().is_some() {
+        let error = CommandError::usage("--pods cannot run the failures of earlier binaries or files again");
+        return Err(error.with_help("resume once without --pods, or choose another directory with --dir"));
+    }
     let base = runner.generator.base();
     let mut files = BTreeMap::from([(BASE.into(), base.text())]);
     for path in base.included_files() {
@@ -103,7 +107,7 @@ async fn merge_results(job: &mut WorkerJob, spec: &WorkerSpec, store: &Store, li
 }
 
 /// Returns the programs of the versions and services of a plan.
-fn list_programs(plan: &Plan) -> Vec<Program> {
+pub(super) fn list_programs(plan: &Plan) -> Vec<Program> {
     let versions = trialnet_chain::chain_by_name(&plan.network.chain).plan_programs(plan);
     let named = versions.into_iter().flat_map(|(_, programs)| programs).flatten();
     named.map(|(_, program)| program).collect()

@@ -57,9 +57,13 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Runs the base, and then candidates until a limit is reached.
+    /// Runs the base, the failures with earlier inputs, and then candidates until a limit is reached.
     pub(crate) async fn run(self) -> Result<()> {
         self.run_base().await?;
+        let outdated: Vec<_> = self.store.results().outdated_failures().cloned().collect();
+        for failure in &outdated {
+            self.recheck(failure).await?;
+        }
         let total = self
             .limits
             .deadline
@@ -152,6 +156,33 @@ impl<'a> Search<'a> {
             format!("the base does not pass without faults: {}", failure.message),
         );
         Err(error.with_help(format!("see the report and the logs in {}", kept.display())))
+    }
+
+    /// Runs a failure with earlier inputs again, until it recurs or has stayed away as often as a rate is measured. It
+    /// remains outdated if the time runs out, or if a run has no verdict on the chain.
+    async fn recheck(&self, outdated: &Failure) -> Result<()> {
+        // A changed definition may rule the candidate out.
+        if self.runner.generator.base().check(&outdated.candidate).is_err() {
+            return self.store.add(&Entry::Fixed(outdated.id.clone()));
+        }
+        let reruns = if self.limits.shrink_runs == 0 { 1 } else { RERUNS };
+        for _ in 0..reruns {
+            if self.is_over() || self.count_runs(outdated) > 0 {
+                return Ok(());
+            }
+            let run_dir = self.store.scratch_dir();
+            let Some(mut result) = self.runner.run(&outdated.candidate, &run_dir).await? else {
+                return Ok(());
+            };
+            let is_judged = result.failure.as_ref().is_none_or(|failure| failure.blames_chain);
+            result.seed = self.take_seed();
+            self.store_result(result, &run_dir)?;
+            if !is_judged {
+                return Ok(());
+            }
+        }
+        // This adds nothing if the last run has had the signature.
+        self.store.add(&Entry::Fixed(outdated.id.clone()))
     }
 
     async fn run_candidate(&self, candidate: &Candidate) -> Result<()> {

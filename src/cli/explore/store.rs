@@ -1,11 +1,12 @@
 //! The directory of an exploration.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use trialnet_model::plan::explore::{Entry, Failure, Reproducer};
+use trialnet_model::plan::explore::{Entry, Reproducer};
 use trialnet_model::plan::secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
@@ -22,6 +23,8 @@ use crate::exit;
 
 const BASE: &str = "base.toml";
 const RESULTS: &str = "results.jsonl";
+/// The directory of the scenarios whose failures no longer occur.
+const FIXED: &str = "fixed";
 /// The directory of the runs in progress.
 const SCRATCH: &str = "scratch";
 const HELP: &str = "choose another directory with --dir, or delete this one";
@@ -63,7 +66,7 @@ impl Store {
             results.add(entry);
         }
         let identity = secrets::current().mask_value(base.identity());
-        if results.candidates() > 0 {
+        if results.has_history() {
             let stored = fs_err::read_to_string(dir.join(BASE)).usage_error(HELP)?;
             if stored.parse().ok().as_ref() != Some(&identity) {
                 return Err(reject("has the results of another base scenario"));
@@ -90,6 +93,17 @@ impl Store {
         Ok(store)
     }
 
+    /// Stores the checksums of the inputs. If one has changed, the earlier results no longer count.
+    pub(crate) fn set_inputs(&self, inputs: BTreeMap<String, String>) -> Result<()> {
+        let inputs = secrets::current().mask_value(inputs);
+        let changed = self.results().changed_inputs(&inputs).join(", ");
+        if !changed.is_empty() {
+            let note = "earlier results no longer count, and earlier failures run again";
+            self.ui.err(&format!("changed: {changed}; {note}"));
+        }
+        self.add(&Entry::Inputs(inputs))
+    }
+
     pub(crate) fn results(&self) -> MutexGuard<'_, Results> {
         lock(&self.results)
     }
@@ -106,13 +120,11 @@ impl Store {
         if !results.add(entry) {
             return Ok(());
         }
-        let failure = match entry {
-            Entry::Candidate(result) => result.failure.as_ref(),
-            Entry::Reproducer(reproducer) => Some(&reproducer.failure),
-        };
-        self.write(entry, failure, &results)
+        self.write(entry, &results)
             .map_err(|error| CommandError::wrap(exit::INFRASTRUCTURE, &error))?;
-        self.print_progress(&describe_entry(entry, &results));
+        if let Some(text) = describe_entry(entry, &results) {
+            self.print_progress(&text);
+        }
         Ok(())
     }
 
@@ -124,7 +136,16 @@ impl Store {
         ));
     }
 
-    fn write(&self, entry: &Entry, failure: Option<&Failure>, results: &Results) -> io::Result<()> {
+    fn write(&self, entry: &Entry, results: &Results) -> io::Result<()> {
+        let failure = match entry {
+            Entry::Candidate(result) => result.failure.as_ref(),
+            Entry::Reproducer(reproducer) => Some(&reproducer.failure),
+            Entry::Inputs(_) => None,
+            Entry::Fixed(id) => {
+                self.move_to_fixed(id)?;
+                None
+            }
+        };
         if let Some(group) = failure.and_then(|failure| results.group(&failure.id)) {
             let path = self.dir.join(scenario_path(&group.example.id));
             path.parent().map(fs_err::create_dir_all).transpose()?;
@@ -132,10 +153,20 @@ impl Store {
         }
         let line = json_line(entry)?;
         (&self.log).write_all(&line)?;
-        if self.prints_entries {
+        // The inputs of a pod say nothing about those of the host that merges its results.
+        if self.prints_entries && !matches!(entry, Entry::Inputs(_)) {
             self.ui.json(&String::from_utf8_lossy(&line));
         }
         self.write_page(results)
+    }
+
+    fn move_to_fixed(&self, id: &str) -> io::Result<()> {
+        let scenario = self.dir.join(scenario_path(id));
+        if !scenario.exists() {
+            return Ok(());
+        }
+        fs_err::create_dir_all(self.dir.join(FIXED))?;
+        fs_err::rename(scenario, self.dir.join(FIXED).join(format!("{id}.toml")))
     }
 
     fn write_page(&self, results: &Results) -> io::Result<()> {
@@ -211,8 +242,10 @@ fn prepare_log(mut log: &fs_err::File, content: &LogContent) -> io::Result<()> {
     Ok(())
 }
 
-fn describe_entry(entry: &Entry, results: &Results) -> String {
-    match entry {
+fn describe_entry(entry: &Entry, results: &Results) -> Option<String> {
+    let text = match entry {
+        Entry::Inputs(_) => return None,
+        Entry::Fixed(id) => format!("{id} no longer occurs; its scenario is now in {FIXED}/"),
         Entry::Reproducer(Reproducer { failure, reruns: 0, .. }) => {
             format!("{} is partly shrunk; resume to continue", failure.id)
         }
@@ -240,5 +273,6 @@ fn describe_entry(entry: &Entry, results: &Results) -> String {
                 None => format!("#{number} passed: {}", itertools::join(&result.features, ", ")),
             }
         }
-    }
+    };
+    Some(text)
 }

@@ -160,6 +160,11 @@ pub enum Entry {
     Candidate(CandidateResult),
     /// A failure has been rerun and shrunk.
     Reproducer(Reproducer),
+    /// The checksums of the binaries and files that later candidates use, by name. If one differs from an earlier
+    /// checksum, the earlier results no longer count, and their failures must be run again.
+    Inputs(BTreeMap<String, String>),
+    /// The failure with this signature ID no longer occurs with the current inputs.
+    Fixed(String),
 }
 
 /// The result of running a candidate.
