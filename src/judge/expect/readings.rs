@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use trialnet_model::record::RpcFailure;
 use trialnet_model::record::reading::{Increase, Predicate, Reading, text_of};
-use trialnet_model::series::{BuiltinSeries, SeriesCondition, Statistic, Statistics, to_f64};
+use trialnet_model::record::{NodeEvent, Record, RpcFailure};
+use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic, Statistics, to_f64};
 use trialnet_model::{Condition, Expect, Ms, Window, abbreviate};
 
 use crate::condition_state::ConditionState;
@@ -27,6 +27,8 @@ struct Track {
     /// `None` if the latest request has failed.
     observation: Option<Observation>,
     increase: Increase,
+    /// When the process that serves the metric has exited, until a later process has been scraped.
+    exited: Option<Ms>,
     statistics: Statistics,
 }
 
@@ -58,6 +60,9 @@ pub(super) fn predicate_of(condition: &Condition) -> Option<&Predicate> {
 impl Track {
     /// Adds a reading to the statistic, and returns the statistic as a reading.
     fn advance(&mut self, statistic: Statistic, reading: &Reading, occurrence: Occurrence) -> Reading {
+        if self.exited.take_if(|exited| *exited <= occurrence.sent).is_some() {
+            self.increase.reset_counters();
+        }
         match (statistic, reading.value().and_then(to_f64)) {
             // This is exact, and accounts for counters that were reset.
             (Statistic::Increase, _) => self.increase.advance(reading),
@@ -84,6 +89,7 @@ impl Readings {
             reading: raw.clone(),
             observation: None,
             increase: Increase::default(),
+            exited: None,
             statistics: Statistics::new(&[statistic]),
         });
         track.reading = track.advance(statistic, raw, occurrence);
@@ -100,6 +106,19 @@ impl Readings {
         let truth = holds.map_or(ConditionState::NoValue, ConditionState::from);
         let has_failed = matches!(track.reading, Reading::Failed(..));
         track.observation = (!has_failed).then_some(Observation { sent, received, truth });
+    }
+
+    /// Notes the exit of a process that serves the metric of `expect`. The next value of a counter may exceed the last
+    /// one, and would then hide the reset.
+    pub(super) fn observe_exit(&mut self, view: &View, expect: &Expect, record: &Record) {
+        if let Record::Node { node, event } = record
+            && let NodeEvent::Exited { component, .. } = event
+            && let Some(node) = view.nodes.id_of(node)
+            && (view.nodes.is_service(node) || serves_metric(view, component, &expect.condition))
+            && let Some(track) = self.0.get_mut(&Some(node))
+        {
+            track.exited = Some(view.run.now());
+        }
     }
 
     /// Starts the statistic of `subject` anew with its next reading.
@@ -171,6 +190,25 @@ impl Readings {
                 .map(|(text, names)| format!("{}: {text}", join_list(names))),
         )
     }
+}
+
+/// Whether `condition` is about a metric that this component of a node serves.
+fn serves_metric(view: &View, component: &str, condition: &Condition) -> bool {
+    let Condition::Series(condition) = condition else {
+        return false;
+    };
+    let Series::Metric(metric) = &condition.series else {
+        return false;
+    };
+    let (port, _) = &metric.endpoint;
+    let Some(definition) = view.run.plan().network.stored_definition() else {
+        return true;
+    };
+    // A built-in chain adds the port of its metrics to the component that serves RPC requests.
+    let server = [port.as_str(), "rpc"]
+        .into_iter()
+        .find_map(|port| (definition.components.iter()).find(|known| known.ports.contains_key(port)));
+    server.is_none_or(|server| server.name == component)
 }
 
 /// Whether no later reading can bring a statistic with this `value` back within the bounds. `raw` is the last reading.

@@ -169,7 +169,7 @@ struct Series {
     latest: Number,
     /// The increase so far; `None` if it is undefined, because the series was infinite.
     increase: Option<Number>,
-    /// Whether the series was gone after the node had been down, so that a counter has restarted from zero.
+    /// Whether a counter has restarted from zero since `latest`.
     is_reset: bool,
 }
 
@@ -193,6 +193,13 @@ impl Series {
 }
 
 impl Increase {
+    /// Notes that the process has restarted, so that its counters have begun at zero again.
+    pub fn reset_counters(&mut self) {
+        for series in self.series.values_mut() {
+            series.is_reset = true;
+        }
+    }
+
     /// Takes the next reading, and returns the increase as a [`Reading::Value`]. [`Reading::NoSeries`] becomes
     /// [`Reading::Missing`], because the name may be wrong, and any other reading without a number is returned
     /// unchanged. Returns [`Reading::too_many_series`] once the readings have had more than [`MAX_SERIES`] series.
