@@ -89,6 +89,7 @@ impl Source for NodeCondition {
         if let Some(feed) = &mut self.feed {
             feed.observe(view, record, &self.expect, &mut self.readings);
         }
+        self.readings.observe_exit(view, &self.expect, record);
         match record {
             Record::Condition { step, condition } if *step == self.step => self.expect.condition = condition.clone(),
             Record::Reading {

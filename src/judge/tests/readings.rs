@@ -185,6 +185,28 @@ fn a_decrease_is_a_reset_only_for_a_counter() {
 }
 
 #[test]
+fn a_restart_resets_a_counter_even_if_its_value_does_not_decrease() {
+    for (kind, is_violated) in [
+        (counter as fn(serde_json::Value) -> Reading, true),
+        (Reading::Value, false),
+    ] {
+        let condition = of_metric(Statistic::Increase, reaches(1));
+        let mut plan = plan(4);
+        plan.with_expect(condition.clone(), Some(&[1]), Window::Never);
+        let kill = plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        sim.began(0);
+        sim.push(Record::Condition { step: 0, condition });
+        poll(&mut sim, |_, _| kind(json!(5)));
+        sim.inject(kill);
+        sim.exited(1, true);
+        sim.started(1, 2);
+        poll(&mut sim, |_, _| kind(json!(5)));
+        assert_eq!(sim.codes().contains(&"expect/metric"), is_violated, "{:?}", sim.codes());
+    }
+}
+
+#[test]
 fn a_counter_that_first_appears_in_a_window_rose_from_zero() {
     let run = |window, first: u64| {
         let increase = of_metric(Statistic::Increase, reaches(1));
