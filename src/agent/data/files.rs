@@ -1,11 +1,16 @@
 //! Locates and writes a node's files, and installs trialnet's own files in a container.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use sha2::{Digest as _, Sha256};
 use trialnet_model::definition::spec::WritePolicy;
 use trialnet_model::files::confined::{ConfinedDir, ESCAPE};
+
+/// The directory in a volume that has the checksum of each file of [`WritePolicy::IfChanged`], as it was written. It is
+/// saved and wiped with those files.
+const CHECKSUMS: &str = ".checksums";
 
 /// Writes or removes the file `to` in a node's `volume` according to `policy`, before the node starts. A write-once
 /// file is never overwritten, but is recreated if it was deleted. Only the owner can read a `secret` file.
@@ -22,6 +27,7 @@ pub fn write<C: AsRef<[u8]>>(
     match policy {
         WritePolicy::Absent => volume.remove_file(to),
         WritePolicy::Unpack => Err(io::Error::other("an archive must be a large file")),
+        WritePolicy::IfChanged => write_if_changed(volume, to, secret, content()?.as_ref()),
         WritePolicy::Once | WritePolicy::Always => {
             let parent = to.parent().unwrap_or(to);
             volume.create_dir_all(parent)?;
@@ -38,6 +44,22 @@ pub fn write<C: AsRef<[u8]>>(
             volume.write(to, content()?, if secret { 0o600 } else { 0o644 })
         }
     }
+}
+
+fn write_if_changed(volume: &ConfinedDir, to: &Path, secret: bool, content: &[u8]) -> io::Result<()> {
+    let record = Path::new(CHECKSUMS).join(hex::encode(Sha256::digest(to.as_os_str().as_encoded_bytes())));
+    let checksum = Sha256::digest(content);
+    let mut written = [0; 32];
+    let read = volume
+        .open_file(&record)
+        .and_then(|mut file| file.read_exact(&mut written));
+    if read.is_ok() && written[..] == checksum[..] && volume.exists(to).unwrap_or(true) {
+        return Ok(());
+    }
+    volume.create_dir_all(to.parent().unwrap_or(to))?;
+    volume.write(to, content, if secret { 0o600 } else { 0o644 })?;
+    volume.create_dir_all(CHECKSUMS)?;
+    volume.write(record, checksum, 0o600)
 }
 
 /// Returns the file in the run directory that receives a component's standard output and standard error.
@@ -116,6 +138,26 @@ mod tests {
         copy(false, WritePolicy::Absent).unwrap();
         copy(false, WritePolicy::Absent).unwrap();
         assert!(!to.exists());
+    }
+
+    #[test]
+    fn the_changes_of_a_process_last_until_the_file_has_another_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = ConfinedDir::open(dir.path()).unwrap();
+        let path = dir.path().join("signer/state");
+        let start = |content: &str| {
+            write(&home, "signer/state".as_ref(), WritePolicy::IfChanged, false, || {
+                Ok(content)
+            })
+            .unwrap();
+            fs::read_to_string(&path).unwrap()
+        };
+        assert_eq!(start("height 0"), "height 0");
+        fs::write(&path, "height 7").unwrap();
+        assert_eq!(start("height 0"), "height 7");
+        assert_eq!(start("height 1"), "height 1");
+        fs::remove_file(&path).unwrap();
+        assert_eq!(start("height 1"), "height 1");
     }
 
     #[test]

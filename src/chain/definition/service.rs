@@ -1,6 +1,6 @@
 //! Renders services. A backend runs a service like a node with one component.
 
-use trialnet_model::definition::spec::NodeSpec;
+use trialnet_model::definition::spec::{NodeSpec, WritePolicy};
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::service::{Service, ServiceStart};
 
@@ -46,6 +46,12 @@ pub fn render_service(service: &Service, variables: &Variables) -> Result<NodeSp
                 &[(variables.render(path)?, template.clone())].into(),
                 &variables,
             )?);
+        }
+    }
+    // A signer, for example, keeps its state in one of them.
+    for file in &mut component.files {
+        if file.write == WritePolicy::Always {
+            file.write = WritePolicy::IfChanged;
         }
     }
     Ok(NodeSpec {

@@ -177,6 +177,9 @@ pub enum WritePolicy {
     Once,
     /// The file is written at each start of the node.
     Always,
+    /// The file is written if it does not exist, or if the content differs from that which was last written. So the
+    /// changes that the process makes survive its restart.
+    IfChanged,
     /// The file is never written, but deleted before each start: for example, a socket that a killed process left.
     Absent,
     /// The content, a [`Content::Path`], is a tar archive. It is unpacked into the volume before the first start,

@@ -19,7 +19,7 @@ pub struct Service {
     pub name: NodeName,
     /// The service's process, which has the name [`Self::COMPONENT`].
     pub component: Component,
-    /// The files that are written into the service's home at each start, by relative path.
+    /// The files that are written into the service's home, by relative path.
     pub files: BTreeMap<String, crate::definition::FileSource>,
     /// The readiness check; `None` if the service is ready as soon as its process runs.
     pub ready: Option<Readiness>,

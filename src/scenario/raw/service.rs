@@ -22,8 +22,8 @@ tables! {
         connects: Vec<At<String>>,
         /// Template of commands, one per line, that run in the service once, when it is first ready.
         setup: CommandLine,
-        /// Templates of files by their path in the service's home. Written at every start. A path that is itself a
-        /// template gives one file for each name in `connects`, which both templates read as `network`.
+        /// Templates of files by their path in the service's home. A restart keeps the service's changes. A path that
+        /// is itself a template gives one file for each name in `connects`, which both templates read as `network`.
         files: Named<FileContent>,
         /// The check that must pass within `timeouts.start` after each start. Default: the process runs.
         ready: Ready,
