@@ -3,6 +3,7 @@
 //! An archive is a tar file whose first entry is [`MANIFEST`], followed by `NAME.tar` for each node and service. A run
 //! directory that has kept its homes holds the same manifest in `homes`, and so does a [`StateDir`].
 
+mod inventory;
 mod state_dir;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError};
 
+pub use self::inventory::{check_saved_homes, write_inventory};
 pub use self::state_dir::{Session, StateDir};
 use crate::{Chain, HOME};
 
@@ -160,6 +162,7 @@ pub fn visit_saved_files(
     let Some(from) = &plan.network.data.from else {
         return Ok(());
     };
+    check_saved_homes(plan, chain)?;
     let index = (!from.is_dir()).then(|| read_index(from)).transpose()?;
     let open = |name: &str| -> io::Result<SavedFiles> {
         let Some((_, index)) = &index else {

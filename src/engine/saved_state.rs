@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use trialnet_chain::saved_state::{
-    MANIFEST, Manifest, SavedFiles, hash_copied_genesis, saved_paths, visit_saved_files,
+    MANIFEST, Manifest, SavedFiles, hash_copied_genesis, saved_paths, visit_saved_files, write_inventory,
 };
 use trialnet_chain::tasks::try_join_all;
 use trialnet_chain::{Chain, HOME};
@@ -90,8 +90,9 @@ pub(crate) async fn save_manifest(network: &Network, run_dir: &Path) -> Result<(
         return Ok(());
     };
     let write = || {
-        create_private(&run_dir.join("homes").join(MANIFEST))?
-            .write_all(&serde_json::to_vec(&Versioned::new(&manifest))?)
+        let homes = run_dir.join("homes");
+        create_private(&homes.join(MANIFEST))?.write_all(&serde_json::to_vec(&Versioned::new(&manifest))?)?;
+        write_inventory(&homes, &manifest)
     };
     write().context(InfraCode::SavedState, "cannot describe the kept data")
 }

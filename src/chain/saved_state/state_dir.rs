@@ -3,6 +3,7 @@
 //! ```text
 //! homes/NAME/home/   the files of a node or service
 //! homes/state.json   the manifest with which a session starts; it does not change during the session
+//! homes/files.json   the names of the nodes' files, from the end of a session until the next one begins
 //! checkpoint.json    the current manifest of the session; it fits `homes` only if the nodes run there
 //! homes.new/         what the session saves, with the homes of nodes that run elsewhere; complete with a manifest
 //! session.json       the session that is running, or that has ended without saving
@@ -23,6 +24,7 @@ use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError, Versioned};
 
+use super::inventory::{INVENTORY, write_inventory};
 use super::{MANIFEST, Manifest};
 use crate::HOME;
 
@@ -184,6 +186,8 @@ impl StateDir {
             self.dir.write(GITIGNORE, "*\n", 0o644)?;
         }
         self.dir.create_dir_all(HOMES)?;
+        // Running nodes delete files too.
+        self.dir.remove_all(Path::new(HOMES).join(INVENTORY))?;
         self.write_durably(Path::new(SESSION), session)
     }
 
@@ -223,14 +227,16 @@ impl StateDir {
         self.dir.open_dir(home)
     }
 
-    /// Makes `manifest` the one with which the next session starts, together with any downloaded homes.
+    /// Makes `manifest` the one with which the next session starts, together with any downloaded homes. The nodes must
+    /// be down.
     ///
     /// # Errors
     /// The OS error.
     pub fn save(&self, manifest: &Manifest) -> io::Result<()> {
         self.dir.create_dir_all(DOWNLOAD)?;
         self.write_durably(&Path::new(DOWNLOAD).join(MANIFEST), manifest)?;
-        self.recover().map(drop)
+        self.recover()?;
+        write_inventory(&Self::homes(&self.path), manifest)
     }
 
     /// Records that the session has left nothing unsaved.
@@ -262,12 +268,12 @@ impl StateDir {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
 
-    fn manifest(time: u64) -> Manifest {
+    pub(in crate::saved_state) fn manifest(time: u64) -> Manifest {
         Manifest {
             plan: crate::sample::plan("devnode", 1, 0),
             heights: BTreeMap::new(),

@@ -15,12 +15,13 @@ use trialnet_model::{STORED_FORMAT, env};
 /// The directories and files that declare the stored types.
 const SOURCES: [&str; 3] = ["src/model", "src/chain/saved_state.rs", "src/chain/saved_state"];
 /// The types of the stored files.
-const ROOTS: [&str; 7] = [
+const ROOTS: [&str; 8] = [
     "Plan",
     "PlanDocument",
     "TimedRecord",
     "Report",
     "Manifest",
+    "Inventory",
     "Session",
     "Entry",
 ];
