@@ -1,6 +1,8 @@
 //! Detects when this host runs out of disk space, inodes, file descriptors or memory. Without `/proc`, only file
 //! systems are checked.
 
+pub(crate) mod disk_watch;
+
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

@@ -5,6 +5,7 @@ pub(crate) mod assertions;
 pub(crate) mod clock;
 pub mod cpu_wait;
 pub mod launch;
+pub(crate) mod log_pipe;
 pub(crate) mod pipelines;
 pub mod process_group;
 pub mod process_table;

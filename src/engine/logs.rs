@@ -26,9 +26,6 @@ use crate::dispatcher::EngineHandle;
 /// The timeout for fetching and searching all log lines that the nodes have written so far.
 pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
 
-/// How long the end of a run waits for the last lines of the logs that are searched only for fatal errors.
-const FATAL_SYNC_TIMEOUT: Ms = Ms::secs(5);
-
 /// The interval at which the logs are searched while a step waits for a line.
 const TRIGGER_INTERVAL: Ms = Ms(10);
 
@@ -258,38 +255,33 @@ impl Logs {
     /// the index of the `expect.log` step that waits for this, or `None` at the end of the run.
     pub(super) async fn read_to_end(&self, step: Option<usize>, timeout: Ms) {
         let search = lock(&self.search).clone();
-        // At the end of the run, the other logs are read too, because a fatal error may be in their last lines.
-        let others = search
-            .sources
-            .iter()
-            .filter(|source| step.is_none() && !source.patterns.is_empty());
-        let mut others: BTreeSet<_> = others.map(|source| &source.node).collect();
-        others.retain(|node| !search.nodes.contains(*node));
+        let mut nodes = search.nodes;
+        if step.is_none() {
+            // A fatal error may be in the last lines of the other logs.
+            let searched = search.sources.iter().filter(|source| !source.patterns.is_empty());
+            nodes.extend(searched.map(|source| source.node.clone()));
+        }
         let reading = async {
-            let mut gaps = self
-                .sync_briefly(&others, FATAL_SYNC_TIMEOUT.min(Ms(timeout.0 / 2)))
-                .await;
-            let synced = join_all(search.nodes.iter().map(|node| self.backend.sync_logs(node))).await;
+            // One slow log must leave time to search the others.
+            let mut gaps = self.sync(&nodes, Ms(timeout.0 * 3 / 4)).await;
             for reader in &search.readers {
                 gaps.extend(match step {
                     Some(_) => reader.catch_up().await?,
                     None => reader.read_to_end().await?,
                 });
             }
-            let failed = search.nodes.iter().zip(synced);
-            gaps.extend(failed.filter_map(|(node, synced)| Some((node.clone(), synced.err()?.to_string()))));
             Some(gaps)
         };
         let gaps = tokio::time::timeout(timeout.duration(), reading).await.ok().flatten();
         let late = |node: &NodeName| (node.clone(), format!("reading the log timed out after {timeout}"));
-        let gaps: Gaps = gaps.unwrap_or_else(|| search.nodes.iter().chain(others).map(late).collect());
+        let gaps: Gaps = gaps.unwrap_or_else(|| nodes.iter().map(late).collect());
         if search.has_expectation || !gaps.is_empty() {
             self.engine.record(Record::LogsRead { step, gaps });
         }
     }
 
     /// Fetches the last lines of `nodes`, and returns those whose log could not be fetched within `timeout`.
-    async fn sync_briefly(&self, nodes: &BTreeSet<&NodeName>, timeout: Ms) -> Gaps {
+    async fn sync(&self, nodes: &BTreeSet<NodeName>, timeout: Ms) -> Gaps {
         let sync = async |node: &NodeName| {
             let reason = match tokio::time::timeout(timeout.duration(), self.backend.sync_logs(node)).await {
                 Ok(synced) => synced.err()?.to_string(),

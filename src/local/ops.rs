@@ -116,6 +116,10 @@ impl Nodes for Local {
         files::log_path(&self.shared.options.run_dir, node, component)
     }
 
+    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+        Box::pin(self.request(LocalRequest::SyncLogs(node.to_owned()), SLOW_REQUEST_TIMEOUT))
+    }
+
     fn exec<'a>(
         &'a self,
         node: &'a str,

@@ -1,11 +1,10 @@
-//! Inserts secret parameters into the environment of a process, and masks secrets in its log.
+//! Inserts secret parameters into the environment of a process.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
+use std::io;
 use std::process::Command;
 
-use tokio::sync::oneshot;
-use trialnet_model::plan::secrets::{self, MaskedWriter, POD_PREFIX, Secret, Secrets, reference, referenced_variables};
+use trialnet_model::plan::secrets::{self, POD_PREFIX, Secret, reference, referenced_variables};
 
 use crate::process::launch;
 
@@ -27,32 +26,6 @@ pub(crate) fn set_env(command: &mut Command, env: &BTreeMap<String, String>) -> 
         command.env(name, value);
     }
     Ok(secrets)
-}
-
-/// Opens a pipe whose masked content a new thread copies to `log`. The receiver resolves when all is copied.
-pub(crate) fn masked_pipe(
-    log: impl Write + Send + 'static,
-    secrets: Secrets,
-) -> io::Result<(io::PipeWriter, oneshot::Receiver<()>)> {
-    let (reader, writer) = io::pipe()?;
-    let (done, copied) = oneshot::channel();
-    std::thread::Builder::new().name("mask".to_owned()).spawn(move || {
-        copy(reader, MaskedWriter::new(log, secrets));
-        drop(done);
-    })?;
-    Ok((writer, copied))
-}
-
-fn copy(mut reader: io::PipeReader, mut log: impl Write) {
-    let mut buffer = vec![0; 64 << 10];
-    loop {
-        match reader.read(&mut buffer) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Ok(0) | Err(_) => return,
-            // A full disk must not end the process with SIGPIPE.
-            Ok(count) => drop(log.write_all(&buffer[..count])),
-        }
-    }
 }
 
 #[cfg(test)]

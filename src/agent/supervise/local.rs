@@ -1,35 +1,31 @@
 //! The local supervisor: a separate process that owns the nodes of one run on the host. It cleans up on request, or
 //! when trialnet exits for any reason.
 
+mod logs;
 pub mod protocol;
 
 use crate::net::proxy::OnRefusal;
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, OpenOptions};
-use std::io::{self, Seek, SeekFrom, Write};
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::io;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
 use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::plan::secrets::Secrets;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::{Ms, StopLimits};
 
+use self::logs::Logs;
 use self::protocol::{LocalRequest, Setup};
 use super::children::Children;
 use super::node::{Exit, KILL_TIMEOUT, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
 use super::supervisor::{Platform, Supervisor, Wakeup};
-use crate::data::files;
 use crate::process::process_group::{self, Signals};
 use crate::process::process_table::{self, Member};
-use crate::process::secrets::{masked_pipe, set_env};
+use crate::process::secrets::set_env;
 use crate::process::shim;
 use crate::registry::{self, RunEntry, Slot};
 use crate::wire::{Connection, Outbox, Responder};
@@ -72,10 +68,8 @@ impl LocalSupervisor {
         let entry = RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?;
         let lease = setup.lease;
         let host = Host {
+            logs: Logs::new(setup.run_dir.clone(), parent.clone()),
             setup,
-            secrets: Secrets::default(),
-            log_starts: BTreeMap::new(),
-            masked_logs: BTreeMap::new(),
             children: Children::adopt().context(InfraCode::SupervisorSetup, "cannot watch child processes")?,
             clients: vec![parent],
         };
@@ -147,9 +141,10 @@ impl LocalSupervisor {
             } => return core.handle(&node, component.as_deref(), request, responder),
             LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
             LocalRequest::Mask(secrets) => {
-                core.platform.secrets = secrets;
+                core.platform.logs.secrets = secrets;
                 Ok(())
             }
+            LocalRequest::SyncLogs(node) => core.platform.logs.sync(&node),
             LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
             LocalRequest::OpenLinks(defs) => {
                 core.links
@@ -211,37 +206,27 @@ fn report_first_refusals(clients: &[Outbox]) -> OnRefusal {
 /// and node name in their environment variables.
 struct Host {
     setup: Setup,
-    secrets: Secrets,
-    /// The byte offset in each log file at which the output of the most recently started process begins.
-    log_starts: BTreeMap<PathBuf, u64>,
-    /// For each main process whose log a thread writes in order to mask secrets, the signal that it has finished.
-    masked_logs: BTreeMap<u32, tokio::sync::oneshot::Receiver<()>>,
+    logs: Logs,
     children: Children,
     /// The connections that receive events.
     clients: Vec<Outbox>,
 }
 
+impl Host {
+    fn spawn_process(&mut self, node: &NodeDef, component: &ComponentDef, marker: &str) -> io::Result<u32> {
+        let output = self.logs.open(node, component, marker)?;
+        let mut command = shim::command(&[&self.setup.exe], &component.binary, &component.args);
+        set_env(command.env_clear().current_dir(&node.home), &component.env)?;
+        self.children
+            .spawn_leader(&mut command, &self.setup.run_dir, output.into())
+    }
+}
+
 impl Platform for Host {
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
-        let path = files::log_path(&self.setup.run_dir, &node.name, &component.name);
-        let mut spawn = || {
-            let (log, start) = open_log(&path, &marker)?;
-            self.log_starts.insert(path.clone(), start);
-            let mut command = shim::command(&[&self.setup.exe], &component.binary, &component.args);
-            set_env(command.env_clear(), &component.env)?;
-            let (output, copied): (OwnedFd, _) = if self.secrets.is_empty() {
-                (log.into(), None)
-            } else {
-                let (pipe, copied) = masked_pipe(log, self.secrets.clone())?;
-                (pipe.into(), Some(copied))
-            };
-            let command = command.current_dir(&node.home);
-            let pid = self.children.spawn_leader(command, &self.setup.run_dir, output)?;
-            self.masked_logs.extend(copied.map(|copied| (pid, copied)));
-            io::Result::Ok(pid)
-        };
         let failure = format!("cannot start {}", component.binary.display());
-        spawn().context(InfraCode::StartFailed, failure)
+        self.spawn_process(node, component, &marker)
+            .context(InfraCode::StartFailed, failure)
     }
 
     async fn next_exit(&mut self) -> (u32, Exit) {
@@ -252,18 +237,13 @@ impl Platform for Host {
         process_table::members(&self.setup.run, groups)
     }
 
-    async fn flush_output(&mut self, leader: u32) {
+    fn flush_output(&mut self, node: &str, leader: u32) {
         self.children.finish_assertions(leader);
-        if let Some(copied) = self.masked_logs.remove(&leader) {
-            // A child of the process may keep the pipe open.
-            drop(tokio::time::timeout(std::time::Duration::from_millis(500), copied).await);
-        }
+        self.logs.flush(node);
     }
 
     async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
-        let path = files::log_path(&self.setup.run_dir, node, component);
-        // Report the exit even if the log is unreadable.
-        ExitLog::from_file(&path, self.log_starts.get(&path).copied().unwrap_or(0)).unwrap_or_default()
+        self.logs.read_end(node, component)
     }
 
     fn publish(&mut self, node: &str, event: NodeEvent, _: &Process) {
@@ -273,42 +253,5 @@ impl Platform for Host {
 
     fn report(&mut self, error: InfraError) {
         Event::Error { id: 0, error }.broadcast(&mut self.clients);
-    }
-}
-
-/// Opens a log file for a process's output and appends the line `marker`. Returns the file and the offset after that
-/// line. The process writes to the file directly, so no output is lost in a crash.
-fn open_log(path: &Path, marker: &str) -> io::Result<(File, u64)> {
-    let mut log = OpenOptions::new().create(true).append(true).read(true).open(path)?;
-    let length = log.seek(SeekFrom::End(0))?;
-    let mut last = *b"\n";
-    if length > 0 {
-        log.read_exact_at(&mut last, length - 1)?;
-    }
-    let newline = if last == *b"\n" { "" } else { "\n" };
-    writeln!(log, "{newline}{marker}")?;
-    let start = log.seek(SeekFrom::End(0))?;
-    Ok((log, start))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_generation_is_marked_and_has_its_own_tail() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("log");
-        let (mut log, first) = open_log(&path, "=== 1 ===").unwrap();
-        write!(log, "old\nunfinished").unwrap();
-        assert_eq!(ExitLog::from_file(&path, first).unwrap().tail(), ["old", "unfinished"]);
-        let (mut log, second) = open_log(&path, "=== 2 ===").unwrap();
-        for n in 0..30 {
-            writeln!(log, "line {n}").unwrap();
-        }
-        let lines = ExitLog::from_file(&path, second).unwrap().tail();
-        assert_eq!((lines.len(), lines[0].as_str()), (20, "line 10"));
-        let whole = std::fs::read_to_string(&path).unwrap();
-        assert!(whole.contains("unfinished\n=== 2 ===\nline 0\n"), "{whole}");
     }
 }

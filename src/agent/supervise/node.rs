@@ -460,7 +460,7 @@ impl Node {
                 result = Err(self.error(InfraCode::NodeState, message));
             }
             if let Some(leader) = process.group() {
-                platform.flush_output(leader).await;
+                platform.flush_output(&self.def.name, leader);
             }
             // A launcher script that SIGTERM has terminated cannot report the exit of the node.
             let exit = process.orphan_error.filter(|_| exit.is_sigterm()).unwrap_or(exit);

@@ -42,7 +42,7 @@ pub(super) trait Platform {
 
     /// Passes the remaining output and assertions of a component to its log, once all of its processes have exited.
     /// `leader` is the PID of its main process.
-    async fn flush_output(&mut self, leader: u32);
+    fn flush_output(&mut self, node: &str, leader: u32);
 
     /// Returns the last output of a component that has exited unexpectedly or with an error.
     async fn exit_log(&mut self, node: &str, component: &str, exit: Exit) -> ExitLog;

@@ -590,4 +590,17 @@ mod tests {
         reader.read_to_end().await.unwrap();
         assert_eq!(line(records.try_recv().unwrap()), "height=1");
     }
+
+    #[test]
+    fn a_long_line_with_secrets_leaves_no_gap_for_a_text() {
+        let mut log = Log::new();
+        log.tail = Tail::new(Source {
+            patterns: vec![LogPattern::Contains("needle".to_owned())],
+            secrets: Secrets::new([Secret::parameter("TOKEN", "s3cr.t")]),
+            ..source(log.file.path())
+        });
+        assert_eq!(log.append("x".repeat(MAX_LINE) + "nee"), [""; 0]);
+        assert_eq!(log.append("dle\n").len(), 1);
+        assert_eq!(log.tail.gap(), None);
+    }
 }

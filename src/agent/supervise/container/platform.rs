@@ -9,7 +9,7 @@ use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::plan::command::Exec;
-use trialnet_model::plan::secrets::Secrets;
+use trialnet_model::plan::secrets::{MaskedWriter, Secrets};
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::record::oom::OomKill;
@@ -20,8 +20,9 @@ use super::stressors::Stressors;
 use crate::data::{files, large_files};
 use crate::host;
 use crate::process::assertions::SHARED_MEMORY;
+use crate::process::log_pipe::LogPipe;
 use crate::process::process_table::{self, Member, ProcessId};
-use crate::process::secrets::{masked_pipe, set_env};
+use crate::process::secrets::set_env;
 use crate::process::{launch, shim};
 use crate::runner::{Runner, Task};
 use crate::supervise::children::Children;
@@ -186,7 +187,7 @@ impl Platform for Container {
             let secrets = set_env(command.current_dir(&node.home), &component.env)?;
             // The cluster's own copy of the log must not have them either.
             if !secrets.is_empty() {
-                (writer, _) = masked_pipe(writer, Secrets::new(secrets))?;
+                (writer, _) = LogPipe::open(MaskedWriter::new(writer, Secrets::new(secrets)))?;
             }
             let pid = self
                 .children
@@ -231,7 +232,7 @@ impl Platform for Container {
             .collect()
     }
 
-    async fn flush_output(&mut self, leader: u32) {
+    fn flush_output(&mut self, _: &str, leader: u32) {
         self.children.finish_assertions(leader);
     }
 

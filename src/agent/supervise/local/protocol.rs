@@ -28,6 +28,8 @@ pub enum LocalRequest {
     OpenLinks(Vec<LinkDef>),
     /// Sets the values to mask in the logs of all later processes, because any node can receive one from another.
     Mask(Secrets),
+    /// Copies all output of a node's processes so far to their logs. Fails if some of it could not be written.
+    SyncLogs(NodeName),
     /// Registers nodes and their command lines, without starting them. A node that is down can be redefined.
     Define(Vec<NodeDef>),
     /// Acts on the processes or files of a node.

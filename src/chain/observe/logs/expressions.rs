@@ -28,6 +28,8 @@ pub(super) struct ExpressionSearch {
     line: Vec<u8>,
     /// Whether the start of `line` has been dropped.
     is_cut: bool,
+    /// Whether a match may be longer than the overlap of two pieces, unlike that of a text.
+    has_regex: bool,
     /// Whether a line was too long to rule out a match.
     pub(super) has_gap: bool,
 }
@@ -51,10 +53,15 @@ impl ExpressionSearch {
             }
         }
         let regex = RegexBuilder::new(&literal).size_limit(usize::MAX).build();
-        self.add(name, regex.expect("an escaped text is a valid expression"));
+        self.push(name, regex.expect("an escaped text is a valid expression"));
     }
 
     pub(super) fn add(&mut self, name: String, regex: Regex) {
+        self.has_regex = true;
+        self.push(name, regex);
+    }
+
+    fn push(&mut self, name: String, regex: Regex) {
         self.expressions.push(Expression {
             name,
             regex,
@@ -76,7 +83,7 @@ impl ExpressionSearch {
                 self.search_line(false);
                 self.line.drain(..self.line.len() - OVERLAP);
                 self.is_cut = true;
-                self.has_gap = true;
+                self.has_gap |= self.has_regex;
             }
         }
     }
