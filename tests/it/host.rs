@@ -1,4 +1,4 @@
-//! End-to-end runs in which a node floods its log or the host runs out of a resource.
+//! End-to-end runs in which a node mistreats its log, the host runs out of a resource, or the user errs.
 
 use std::path::Path;
 use std::process::Command;
@@ -51,6 +51,47 @@ fn a_log_line_after_a_log_flood_is_matched() {
 
 #[test]
 #[ignore = "starts node processes"]
+fn a_node_cannot_erase_a_line_from_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = "[[steps]]\nexpect.log = { contains = \"state is broken\", never = true }\n";
+    write_scenario(dir.path(), "echo state is broken; echo retrying >/dev/stderr", steps);
+    let (report, summary) = run(support::trialnet(dir.path()), dir.path());
+    assert_verdict(&report, Verdict::ExpectationFailed, summary);
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_misspelled_flag_and_a_deleted_home_are_no_failures_of_the_chain() {
+    let dir = tempfile::tempdir().unwrap();
+    write_scenario(dir.path(), "", "");
+    let base = std::fs::read_to_string(dir.path().join("scenario/host.toml")).unwrap();
+    let typo = base.replace("[network]\n", "[network]\nargs = \"--no-such-flag\"\n");
+    std::fs::write(dir.path().join("scenario/typo.toml"), typo).unwrap();
+    let expect = |arguments: &str, code: i32, text: &str| {
+        let mut command = support::trialnet(dir.path());
+        let output = command.args(arguments.split(' ')).output().unwrap();
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            output.status.code() == Some(code) && printed.contains(text),
+            "{printed}"
+        );
+    };
+    let up = |name: &str| format!("up scenario/{name}.toml --state net --owner {}", std::process::id());
+    expect(&up("host"), 0, "starting a new network");
+    expect("down host", 0, "the data is kept");
+
+    let home = dir.path().join("net/homes/validator-0/home");
+    std::fs::rename(&home, dir.path().join("backup")).unwrap();
+    expect(&up("host"), 96, "the home of validator-0 is missing");
+    std::fs::create_dir(&home).unwrap();
+    expect(&up("host"), 96, "is missing from the home of validator-0");
+
+    std::fs::rename(dir.path().join("backup"), &home).unwrap();
+    expect(&up("typo"), 96, "infra/exit-at-start");
+}
+
+#[test]
+#[ignore = "starts node processes"]
 fn the_descriptor_limit_of_a_node_is_not_blamed_on_the_host() {
     let dir = tempfile::tempdir().unwrap();
     write_scenario(dir.path(), "ulimit -n 12", "[[steps]]\nwait = \"1m\"\n");
@@ -63,8 +104,10 @@ fn the_descriptor_limit_of_a_node_is_not_blamed_on_the_host() {
 #[ignore = "needs root"]
 fn a_full_file_system_is_named_in_the_first_line() {
     for (options, fill, state) in [
-        ("size=4m", "cat /dev/zero >full", "no disk space left"),
-        ("nr_inodes=100", "touch $(seq 100)", "no inodes left"),
+        ("size=4m", "cat /dev/zero >full 2>&-", "is full (no disk space left)"),
+        ("nr_inodes=100", "touch $(seq 100) 2>&-", "is full (no inodes left)"),
+        // This fails without leaving a trace that a measurement could find.
+        ("size=4m", "fallocate -l 8M full", "was full for a moment"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         write_scenario(
@@ -85,7 +128,7 @@ fn a_full_file_system_is_named_in_the_first_line() {
             .unwrap();
         let summary = String::from_utf8_lossy(&output.stdout);
         assert_eq!(output.status.code(), Some(96), "{output:?}");
-        let cause = format!("the file system {}/disk is full ({state})", dir.path().display());
+        let cause = format!("the file system {}/disk {state}", dir.path().display());
         assert!(
             summary
                 .split_whitespace()

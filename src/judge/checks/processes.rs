@@ -1,9 +1,13 @@
 //! `restarts`: a step or a fault accounts for every exit and restart of a process.
 
+mod saved_state;
+
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{NodeEvent, Record, Sample};
 use trialnet_model::{Invariant, NodeName};
 
+pub(super) use self::saved_state::is_caused_by_saved_state;
+use self::saved_state::{has_failed_on_saved_state, has_new_settings};
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
 use crate::findings::{DraftFinding, Symptom};
@@ -44,7 +48,7 @@ impl Check for Restarts {
             Some(Change::UnexpectedExit(node_id)) if view.nodes[node_id].is_twin() => {
                 (CheckId::FAULTS, node_id, twin_exit_draft(view, node_id))
             }
-            Some(Change::UnexpectedExit(node_id)) => (RESTARTS, node_id, exit_draft(view, node_id)),
+            Some(Change::UnexpectedExit(node_id)) => (RESTARTS, node_id, exit_draft(view, node_id, record)),
             Some(Change::UnexpectedRestart(node_id, generation)) => {
                 (RESTARTS, node_id, restart_draft(view, node_id, generation))
             }
@@ -71,13 +75,34 @@ impl Check for Restarts {
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let mut obligations = each_polled_node(view);
         for (subject, obligation) in &mut obligations {
-            let gap = subject.and_then(|node| view.logs.reads().get(&None)?.get(view.nodes[node].name()));
-            if let (Some(reason), Obligation::Evaluated) = (gap, &obligation) {
-                *obligation = Obligation::Waived(format!("no exit, but the log may hide a fatal error: {reason}"));
+            if matches!(obligation, Obligation::Evaluated)
+                && let Some(node) = *subject
+                && let Some(reason) = find_log_gap(view, node)
+            {
+                *obligation = incomplete_log_obligation(view, node, reason);
             }
         }
         vec![Obligations::continuous(RESTARTS, obligations)]
     }
+}
+
+/// Returns why the log of `node` may hide a fatal error, if it may.
+fn find_log_gap(view: &View, node: NodeId) -> Option<&String> {
+    let definition = view.run.plan().network.definition.as_ref();
+    if definition.is_some_and(|definition| definition.fatal_log_patterns.is_empty()) || view.nodes[node].is_twin() {
+        return None;
+    }
+    view.logs.reads().get(&None)?.get(view.nodes[node].name())
+}
+
+fn incomplete_log_obligation(view: &View, node: NodeId, reason: &str) -> Obligation {
+    // A run that ends early hardly waits for its logs.
+    if view.run.auditing().is_none() {
+        return Obligation::Unchecked(None);
+    }
+    let expected = "a complete log, to rule out a fatal error";
+    let draft = DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, reason);
+    Obligation::unchecked(draft.on_node(node))
 }
 
 fn restart_draft(view: &View, node: NodeId, generation: u32) -> DraftFinding {
@@ -129,12 +154,12 @@ fn twin_exit_draft(view: &View, node: NodeId) -> DraftFinding {
     )
 }
 
-fn exit_draft(view: &View, node: NodeId) -> DraftFinding {
+fn exit_draft(view: &View, node: NodeId, record: &Record) -> DraftFinding {
     let exit = view.nodes[node].process().exit().unwrap_or_default();
     let code = match view.chain.is_past_startup(&view.run, &view.nodes) {
         _ if view.nodes.is_service(node) => FindingCode::Infra(InfraCode::ServiceExited),
         true => FindingCode::LivenessExit,
-        false if has_failed_on_saved_state(view, node, exit) => FindingCode::LivenessExit,
+        false if has_failed_on_saved_state(view, node, record) => FindingCode::LivenessExit,
         false => FindingCode::Infra(InfraCode::ExitAtStart),
     };
     // The dynamic loader exits with 127 if it cannot find a library.
@@ -145,6 +170,9 @@ fn exit_draft(view: &View, node: NodeId) -> DraftFinding {
         _ if code == FindingCode::LivenessExit && !view.chain.is_past_startup(&view.run, &view.nodes) => {
             "the node starts from the saved state"
         }
+        _ if code == FindingCode::Infra(InfraCode::ExitAtStart) && has_new_settings(view, node) => {
+            "no unexpected exit (the node's arguments or configuration have changed since its state was saved)"
+        }
         _ => "no unexpected exit",
     };
     let mut hints = view.run.plan().network.exit_hints.iter();
@@ -153,23 +181,6 @@ fn exit_draft(view: &View, node: NodeId) -> DraftFinding {
         None => expected.to_owned(),
     };
     DraftFinding::new(code, view.run.now(), expected, exit)
-}
-
-/// Whether `node`, which has exited during startup, was given a saved state, and the host was able to run it.
-fn has_failed_on_saved_state(view: &View, node: NodeId, exit: &str) -> bool {
-    // A shell or the dynamic loader exits with these codes before the node's program runs.
-    let has_run = !matches!(view.nodes[node].process().exit_code(), Some(126 | 127));
-    starts_from_saved_state(view, node) && has_run && !exit.to_lowercase().contains("address already in use")
-}
-
-/// Whether `node` starts with data that an earlier run of the chain has written.
-pub(super) fn starts_from_saved_state(view: &View, node: NodeId) -> bool {
-    view.run
-        .plan()
-        .network
-        .data
-        .heights
-        .contains_key(view.nodes[node].name())
 }
 
 /// Whether a halt of the chain may have caused the `exit` of a service. The run then continues until the chain has

@@ -8,7 +8,7 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Ms, Snapshot, Step};
 
 use crate::check::{Check, CheckId};
-use crate::checks::processes::starts_from_saved_state;
+use crate::checks::processes::is_caused_by_saved_state;
 use crate::checks::recovery::hung_at_start_draft;
 use crate::expect::conditions::describe_condition;
 use crate::explain::fatal_error_draft;
@@ -171,11 +171,12 @@ fn mismatch_draft(view: &View, mismatch: &PowerMismatch) -> DraftFinding {
 
 /// Returns the fatal error that has caused a start timeout, if all nodes respond. They have then accepted their
 /// configuration and genesis, so the error is a failure of the chain, as it would be at any later height. So is the
-/// fatal error of a node that starts from a saved state.
+/// fatal error that a saved state has caused.
 fn find_failure_of_first_block(view: &View, code: InfraCode) -> Option<DraftFinding> {
     let all_respond = view.list_unresponsive_initial_nodes().is_empty();
-    let is_of_chain =
-        |draft: &DraftFinding| all_respond || draft.node.is_some_and(|node| starts_from_saved_state(view, node));
+    let is_of_chain = |draft: &DraftFinding| {
+        all_respond || (draft.node).is_some_and(|node| is_caused_by_saved_state(view, node, &draft.observed, true))
+    };
     let mut draft =
         fatal_error_draft(view, None).filter(|draft| code == InfraCode::StartTimeout && is_of_chain(draft))?;
     let timeout = view.run.plan().timeouts.start;

@@ -152,11 +152,18 @@ fn a_log_expectation_accounts_for_other_text_of_a_fatal_line_only_during_its_ste
 
 #[test]
 fn an_incomplete_log_does_not_count_as_free_of_fatal_lines() {
-    let mut sim = Sim::up(&plan(4));
-    sim.push(Record::LogsRead {
-        step: None,
-        gaps: [(names(&[1]).concat(), "the stream broke".to_owned())].into(),
-    });
-    let expected = [(ObligationState::Waived, 1), (ObligationState::Held, 3)];
-    assert_eq!(states(&sim.finish(), "restarts"), expected);
+    let without_patterns = Some(trialnet_model::definition::Definition::default());
+    for (definition, verdict) in [(None, Verdict::Inconclusive), (without_patterns, Verdict::Passed)] {
+        let mut plan = plan(4);
+        plan.network.definition = definition;
+        let mut sim = Sim::up(&plan);
+        sim.push(Record::LogsRead {
+            step: None,
+            gaps: [(names(&[1]).concat(), "the stream broke".to_owned())].into(),
+        });
+        let report = sim.finish();
+        assert_eq!(report.verdict, verdict);
+        let is_unchecked = states(&report, "restarts").contains(&(ObligationState::Unchecked, 1));
+        assert_eq!(is_unchecked, verdict == Verdict::Inconclusive);
+    }
 }

@@ -1,5 +1,6 @@
 //! Runs that start from the saved state of an earlier run.
 
+use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::data::SavedHashes;
 
 use super::*;
@@ -96,17 +97,52 @@ fn a_node_that_cannot_start_from_a_saved_state_fails_the_chain() {
         (3, 2, "panic: this node has no saved data", "infra/exit-at-start"),
     ] {
         let mut sim = Sim::begin(&plan);
-        let exit = NodeEvent::Exited {
-            component: "node".to_owned(),
-            pid: 101,
-            generation: 1,
-            code: Some(code),
-            signal: None,
-            requested: false,
-            tail: vec![line.to_owned()],
-            cause: None,
-        };
-        sim.node(i, exit);
+        sim.node(i, exit_with(code, line));
         assert_eq!(sim.findings[0].code, expected, "{line}");
+    }
+}
+
+#[test]
+fn a_node_that_rejects_new_settings_does_not_fail_the_chain() {
+    type Edit = fn(&mut trialnet_model::Network);
+    let nothing: Edit = |_| {};
+    let args: Edit = |network| network.overrides.network.args = CommandLine::Text("--wait=soon".to_owned());
+    let env: Edit = |network| network.overrides.network.env = [("WAIT".to_owned(), "soon".to_owned())].into();
+    let file: Edit = |network| network.overrides.network.files = [("a.toml".to_owned(), "wait = soon".into())].into();
+    let config: Edit = |network| network.config = [("consensus.wait".to_owned(), "soon".into())].into();
+    let node_config: Edit = |network| network.nodes[0].config = [("wait".to_owned(), "soon".into())].into();
+    let of_other_node: Edit = |network| network.nodes[1].config = [("wait".to_owned(), "soon".into())].into();
+    let code_after = |edit: Edit, line: &str| {
+        let (mut plan, _) = plan_after_run(0);
+        plan.saved_from = Some(Box::new(plan.clone()));
+        edit(&mut plan.network);
+        let mut sim = Sim::begin(&plan);
+        sim.node(0, exit_with(1, line));
+        sim.findings[0].code.as_str()
+    };
+    for edit in [args, env, file, config, node_config] {
+        assert_eq!(code_after(edit, "Error: invalid value"), "infra/exit-at-start");
+        assert_eq!(code_after(edit, "panic: bad duration \"soon\""), "infra/exit-at-start");
+        assert_eq!(code_after(edit, "panic: consensus store is corrupt"), "liveness/exit");
+    }
+    for edit in [nothing, of_other_node] {
+        assert_eq!(code_after(edit, "Error: the store is corrupt"), "liveness/exit");
+        assert_eq!(
+            code_after(edit, "Error: unknown flag: --removed"),
+            "infra/exit-at-start"
+        );
+    }
+}
+
+fn exit_with(code: i32, line: &str) -> NodeEvent {
+    NodeEvent::Exited {
+        component: "node".to_owned(),
+        pid: 101,
+        generation: 1,
+        code: Some(code),
+        signal: None,
+        requested: false,
+        tail: vec![line.to_owned()],
+        cause: None,
     }
 }

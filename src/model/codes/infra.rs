@@ -74,7 +74,7 @@ infra_codes! {
         "The finding has the exit code and the log line that states the cause (or else the last lines). Usually the \
          binary rejects its configuration, or an address is already in use. Nodes get a clean environment: if the \
          binary needs a variable such as LD_LIBRARY_PATH, set it in `env` of the network, the version or the group. \
-         A node that cannot start from a saved state is reported as `liveness/exit` instead.";
+         A node that fails on the data of a saved state is reported as `liveness/exit` instead.";
     SavedState = "infra/saved-state", "the nodes' data could not be saved, read or converted",
         "The message has the cause. Saving and converting need free space of more than twice the size of a node's data \
          on its volume. An archive that cannot be read must be saved again. The data of another network has other \

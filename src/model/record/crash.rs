@@ -248,6 +248,13 @@ impl ExitLog {
     }
 }
 
+/// Returns whether a runtime aborts the process with this log line, as in a panic.
+#[must_use]
+pub fn is_crash_line(line: &str) -> bool {
+    let first = MATCHER.matches(line.as_bytes()).iter().next();
+    first.is_some_and(|row| PATTERNS[row].1 == Crash)
+}
+
 /// The text that introduces the last lines of a log in a finding's message.
 pub const TAIL_LABEL: &str = "; its last lines: ";
 
