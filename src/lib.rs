@@ -145,9 +145,9 @@ pub mod chain {
     pub use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
-        ConfigProblem, Configuration, Contracts, GenesisReports, Governance, HOME, Ibc, Jailing, JobOutputs,
-        MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalStatus, Queries, RPC,
-        Registry, Route, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes,
+        ConfigProblem, Configuration, Contracts, EmptyBlocks, GenesisReports, Governance, HOME, Ibc, Jailing,
+        JobOutputs, MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalStatus, Queries,
+        RPC, Registry, Route, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes,
         chain_id,
     };
     pub use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};

@@ -23,9 +23,9 @@ pub mod template;
 pub mod tx;
 
 pub use adapter::capabilities::{
-    Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, ConvertedAccounts, GenesisReports,
-    Governance, Ibc, InputGenerator, InputTarget, Jailing, MembershipMethod, Messages, PowerTransactions,
-    ProposalStatus, ReadyMadeHome, Route, StateSync, Transactions, TrustOptions, ValidatorVotes,
+    Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, ConvertedAccounts, EmptyBlocks,
+    GenesisReports, Governance, Ibc, InputGenerator, InputTarget, Jailing, MembershipMethod, Messages,
+    PowerTransactions, ProposalStatus, ReadyMadeHome, Route, StateSync, Transactions, TrustOptions, ValidatorVotes,
 };
 pub use adapter::config::ConfigProblem;
 pub use adapter::info::{ChainInfo, NodeCost};

@@ -126,6 +126,7 @@ fn assemble_plan(
     out: &mut Reporter<'_>,
 ) -> Plan {
     steps.net.plan.chaos = chaos;
+    network::empty_blocks::apply_empty_blocks(&mut steps.net);
     steps.net.plan.explore = explore::validate_explore(raw.explore.as_deref(), out);
     for (index, (_, service)) in service_tables(raw).iter().enumerate() {
         steps.net.plan.services[index].ready =

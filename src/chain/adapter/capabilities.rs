@@ -65,6 +65,20 @@ pub struct ReadyMadeHome {
     pub config: BTreeMap<String, serde_json::Value>,
 }
 
+/// When a validator proposes a block without transactions, from earliest to latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EmptyBlocks {
+    /// After it has waited this long for a transaction.
+    After(Ms),
+    /// It waits for a transaction without a limit.
+    Never,
+}
+
+impl EmptyBlocks {
+    /// The validator does not wait for transactions.
+    pub const ALWAYS: Self = Self::After(Ms(0));
+}
+
 /// The validation rules for the chain's own settings, which a scenario gives under `config`.
 pub trait Configuration: Send + Sync {
     /// Validates one configuration key and its value for a node that runs `version`.
@@ -106,9 +120,9 @@ pub trait Configuration: Send + Sync {
         Some(1)
     }
 
-    /// Returns whether the network's settings make a validator wait for a transaction before it proposes a block.
-    fn disables_empty_blocks(&self, _network: &Network) -> bool {
-        false
+    /// Returns when each node of the plan would propose an empty block, in the order of the nodes.
+    fn empty_blocks(&self, plan: &Plan) -> Vec<EmptyBlocks> {
+        vec![EmptyBlocks::ALWAYS; plan.network.nodes.len()]
     }
 
     /// Returns whether a configuration key is network-wide, like those of a shared genesis. Nodes cannot override such

@@ -15,6 +15,7 @@
 
 pub(crate) mod config;
 pub(crate) mod consensus_key;
+pub(crate) mod empty_blocks;
 pub(crate) mod ready_made;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +41,9 @@ use crate::tx::Kvstore;
 use crate::tx::membership::kvstore_tx;
 use crate::tx::workload::Workload;
 use crate::{
-    Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, ExternalKeys,
-    JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, Queries, ReadyMadeHome, ValidatorKey, chain_id,
+    Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, EmptyBlocks,
+    ExternalKeys, JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, Queries, ReadyMadeHome,
+    ValidatorKey, chain_id,
 };
 
 /// The [`Chain`] implementation that configures and queries CometBFT nodes.
@@ -207,14 +209,8 @@ impl Configuration for Cometbft {
         genesis::initial_height(&network.config)
     }
 
-    fn disables_empty_blocks(&self, network: &Network) -> bool {
-        let is_interval = |value: &Value| value.as_str().and_then(config::parse_duration) > Some(Ms(0));
-        let overrides = &network.overrides;
-        let settings = (overrides.groups.values().chain(overrides.versions.values())).chain([&overrides.network]);
-        let mut args = settings.map(|settings| settings.args.to_string());
-        network.config_values(EMPTY_BLOCKS).any(|value| *value == false)
-            || network.config_values(EMPTY_BLOCKS_INTERVAL).any(is_interval)
-            || args.any(|args| args.contains(&format!("{EMPTY_BLOCKS}=false")))
+    fn empty_blocks(&self, plan: &Plan) -> Vec<EmptyBlocks> {
+        empty_blocks::of_nodes(self, plan, |prefix| matches!(prefix, "CMT" | "CMT_"))
     }
 
     fn is_shared(&self, key: &str) -> bool {

@@ -63,8 +63,8 @@ use crate::tx::sender;
 use crate::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use crate::{
     Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
-    Configuration, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, ReadyMadeHome, RpcFuture,
-    SENDERS, Transactions, TrustOptions, ValidatorKey, chain_id,
+    Configuration, EmptyBlocks, Jailing, JobOutputs, MembershipMethod, PowerTransactions, Queries, ReadyMadeHome,
+    RpcFuture, SENDERS, Transactions, TrustOptions, ValidatorKey, chain_id,
 };
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
@@ -256,8 +256,9 @@ impl Configuration for CosmosSdk {
         crate::definition::genesis::initial_height(&network.config)
     }
 
-    fn disables_empty_blocks(&self, network: &Network) -> bool {
-        Cometbft.disables_empty_blocks(network)
+    fn empty_blocks(&self, plan: &Plan) -> Vec<EmptyBlocks> {
+        // The prefix is the name of the executable, which a wrapper script or an image may hide.
+        cometbft::empty_blocks::of_nodes(self, plan, |prefix| prefix.ends_with('_'))
     }
 
     fn is_shared(&self, key: &str) -> bool {

@@ -50,6 +50,10 @@ pub struct Network {
     pub version: String,
     /// The configured block interval.
     pub block_time: Ms,
+    /// How long the validators wait for a transaction before they make an empty block; `None` if they do not wait, or
+    /// [without a limit](Self::blocks_need_txs).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub empty_block_interval: Option<Ms>,
     /// The height of the first block. `None` if trialnet does not write the genesis, so that only the nodes know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub initial_height: Option<u64>,
@@ -176,6 +180,13 @@ impl Network {
     #[must_use]
     pub fn blocks_need_txs(&self) -> bool {
         self.stored_definition().is_some_and(|chain| chain.blocks_need_txs)
+    }
+
+    /// Returns whether a healthy chain may go without a block for longer than its block time.
+    #[must_use]
+    pub fn may_be_idle(&self) -> bool {
+        let is_on_demand = self.definition.as_ref().is_some_and(|chain| chain.on_demand);
+        is_on_demand || self.blocks_need_txs() || self.empty_block_interval.is_some()
     }
 
     /// Returns whether nodes expose this data over RPC.

@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 mod conversion;
 pub(crate) mod deploy;
+pub(crate) mod empty_blocks;
 mod gateways;
 pub(crate) mod initial_data;
 pub(crate) mod kubernetes;
@@ -18,7 +19,6 @@ mod topology;
 pub(crate) mod twins;
 pub(crate) mod versions;
 
-use trialnet_chain::Chain;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
@@ -98,13 +98,7 @@ pub(super) fn validate_network(
     if let Some(table) = raw.network.as_ref().and_then(|network| network.publish.as_ref()) {
         net.plan.network.published = self::publish::validate_publish(&net, table, out);
     }
-    let disables_empty_blocks = |chain: &dyn Chain| chain.configuration().disables_empty_blocks(&net.plan.network);
-    if net.chain.is_some_and(disables_empty_blocks)
-        && !self::ready_made::lacks_funded_accounts(&net)
-        && let Some(definition) = &mut net.plan.network.adapter_definition
-    {
-        definition.blocks_need_txs = true;
-    }
+    self::empty_blocks::apply_empty_blocks(&mut net);
     net.plan.network.commits_evidence = reads_evidence(&net);
     net
 }

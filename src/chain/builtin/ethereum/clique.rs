@@ -36,7 +36,8 @@ use crate::tx::senders;
 use crate::tx::workload::Workload;
 use crate::{
     BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
-    Configuration, GenesisReports, JobOutputs, MembershipMethod, Queries, RpcFuture, ValidatorKey, ValidatorVotes,
+    Configuration, EmptyBlocks, GenesisReports, JobOutputs, MembershipMethod, Queries, RpcFuture, ValidatorKey,
+    ValidatorVotes,
 };
 
 /// The [`Chain`] implementation that configures and queries geth nodes with Clique.
@@ -153,8 +154,12 @@ impl Configuration for Clique {
         forks::check(&network.config, own)
     }
 
-    fn disables_empty_blocks(&self, network: &Network) -> bool {
-        network.config.contains_key(config::PERIOD)
+    fn empty_blocks(&self, plan: &Plan) -> Vec<EmptyBlocks> {
+        let of_all = match plan.network.config.contains_key(config::PERIOD) {
+            true => EmptyBlocks::Never,
+            false => EmptyBlocks::ALWAYS,
+        };
+        vec![of_all; plan.network.nodes.len()]
     }
 
     fn is_shared(&self, key: &str) -> bool {

@@ -11,6 +11,7 @@ use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
 
+use super::empty_blocks::waits_for_txs;
 use super::{conversion, ready_made};
 use crate::diag::Span;
 use crate::raw::{self, At, OptionalKey as _};
@@ -183,10 +184,8 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             "the `data` of its group would replace the data that {name} has"
         ));
     }
-    let needs_accounts = |network: &Network| {
-        chain.capabilities().messages.is_some() && chain.configuration().disables_empty_blocks(network)
-    };
-    if needs_accounts(own) && !needs_accounts(old) {
+    let generates_accounts = chain.capabilities().messages.is_some() && own.data.genesis.is_none();
+    if generates_accounts && !old.blocks_need_txs() && waits_for_txs(chain, plan) {
         return Some("the genesis has no accounts for the transactions that replace empty blocks".to_owned());
     }
     // Only the scenario may name a file of this host.
