@@ -1,4 +1,6 @@
 //! `max-finality-stall`: while a quorum is online, the chain keeps finalizing blocks, and so does each node.
+//!
+//! Finality may need further blocks, so the time in which the chain is idle does not count.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +53,10 @@ impl Check for FinalityStall {
                 let reason = "it has no default, because `max-stall` is disabled";
                 vec![Obligations::waived(MAX_FINALITY_STALL, reason)]
             }
-            None => Vec::new(),
+            None => {
+                let reason = "the nodes report no finalized height";
+                vec![Obligations::inapplicable(MAX_FINALITY_STALL, reason)]
+            }
         }
     }
 }
@@ -71,7 +76,7 @@ impl FinalityStall {
         let polls = view.nodes[node].polls();
         // If no node finalizes, the finding names none.
         let (subject, height, began) = match due_since.max(view.chain.finalized_grew()) {
-            began if sample.sent.since(began) > limit => (None, view.chain.finalized_height(), began),
+            began if view.busy_time(began, sample.sent) > limit => (None, view.chain.finalized_height(), began),
             _ if polls.finalized() >= view.chain.finalized_height() => return Evaluation::Fine,
             _ => {
                 let exempt_until = self.exempt_until.get(&node).copied().unwrap_or_default();
@@ -82,7 +87,7 @@ impl FinalityStall {
         let Some(from) = ledger.timeout_start(MAX_FINALITY_STALL, subject, began) else {
             return Evaluation::StillViolated;
         };
-        let duration = sample.sent.since(from);
+        let duration = view.busy_time(from, sample.sent);
         if duration <= limit {
             return Evaluation::Fine;
         }

@@ -21,10 +21,10 @@ use crate::view::nodes::polls::MAX_GAP;
 const MAX_STALL: CheckId = CheckId::Invariant(Invariant::MaxStall);
 
 /// The timer runs from the last block, or from the moment that a quorum was back and had synced. On a chain
-/// without empty blocks, it runs only while a transaction is pending.
+/// without empty blocks, it runs only while a transaction is pending, or after the interval between empty blocks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stall {
-    /// When the current wait for a block began; `None` while the chain may halt or is idle.
+    /// When the wait for the next block began or will begin; `None` while the chain may halt or stay idle.
     began: Option<Ms>,
     /// The largest limit that has applied during the current wait. Delayed links raise the limit.
     limit: Ms,
@@ -62,8 +62,7 @@ impl Stall {
             self.longest = self.longest.max((view.run.now().since(began), self.limit));
         }
         let live_since = view.quorum.liveness().live_since;
-        let due_since = live_since.zip(view.blocks_demanded_since());
-        let began = due_since.map(|(live, demanded)| live.max(demanded).max(ready).max(view.chain.progressed()));
+        let began = live_since.and_then(|live| view.blocks_due_from(live.max(ready).max(view.chain.progressed())));
         if began != self.began {
             self.began = began;
             self.limit = Ms(0);

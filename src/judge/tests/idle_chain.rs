@@ -1,4 +1,4 @@
-//! `max-stall` on a chain that makes no empty blocks.
+//! `max-stall` and `max-finality-stall` on a chain that makes no empty blocks.
 
 use trialnet_model::definition::Definition;
 use trialnet_model::record::TxEvent;
@@ -8,12 +8,17 @@ use super::*;
 /// Longer than `max_stall`, in milliseconds.
 const LONG: u64 = 60_000;
 
-/// Returns a network of `plan` that has been idle for long.
-fn idle(mut plan: Plan) -> Sim {
+fn without_empty_blocks(mut plan: Plan) -> Plan {
     plan.network.adapter_definition = Some(Box::new(Definition {
         blocks_need_txs: true,
         ..Definition::default()
     }));
+    plan
+}
+
+/// Returns a network of `plan` that has been idle for long.
+fn idle(plan: Plan) -> Sim {
+    let plan = without_empty_blocks(plan);
     let mut sim = Sim::up(&plan);
     sim.live = false;
     sim.run(LONG);
@@ -116,5 +121,61 @@ fn a_stall_that_begins_during_a_step_still_counts_after_it() {
         sim.live = false;
         sim.run(LONG);
         assert_eq!(has_stalled(&sim), !recovers);
+    }
+}
+
+/// Makes one block after each `pause`, and finalizes all but the last two if `finalizes` is set.
+fn make_blocks(sim: &mut Sim, blocks: u64, pause: u64, finalizes: bool) {
+    for _ in 0..blocks {
+        sim.live = false;
+        sim.run(pause);
+        sim.live = true;
+        if finalizes {
+            sim.finalized = Some(sim.tip - 1);
+        }
+        sim.run(BLOCK);
+    }
+}
+
+#[test]
+fn an_interval_between_empty_blocks_is_a_deadline() {
+    // Trialnet cannot send transactions to every chain.
+    for mut plan in [without_empty_blocks(plan(4)), plan(4)] {
+        plan.network.empty_block_interval = Some(Ms::secs(10));
+        for (pause, is_stall) in [(12_000, false), (15_000, true)] {
+            let mut sim = Sim::up(&plan);
+            make_blocks(&mut sim, 3, pause, false);
+            assert_eq!(has_stalled(&sim), is_stall, "{pause}");
+        }
+    }
+}
+
+#[test]
+fn a_transaction_does_not_wait_for_the_interval() {
+    let mut plan = plan(4);
+    plan.network.empty_block_interval = Some(Ms(2 * LONG));
+    let mut sim = idle(plan);
+    accept_tx(&mut sim);
+    sim.run(5000);
+    assert!(has_stalled(&sim));
+}
+
+#[test]
+fn a_chain_owes_finality_only_for_the_time_in_which_it_makes_blocks() {
+    let mut plan = without_empty_blocks(plan(4));
+    plan.invariants.max_finality_stall = Some(Ms::secs(6));
+    for (blocks, pause, finalizes, is_failure) in [
+        (1, LONG, false, false),
+        (5, 10_000, false, false),
+        (40, 2000, true, false),
+        (40, 2000, false, true),
+        (40, 0, false, true),
+    ] {
+        let mut sim = Sim::begin(&plan);
+        sim.finalized = Some(1);
+        sim.ready();
+        make_blocks(&mut sim, blocks, pause, finalizes);
+        let has_failed = sim.findings.iter().any(|finding| finding.code == "liveness/finality");
+        assert_eq!(has_failed, is_failure, "{blocks} blocks, {pause} ms apart");
     }
 }

@@ -1,12 +1,15 @@
 //! Decides when a chain that makes no empty blocks must make one. At all other times it is idle, and cannot stall.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use trialnet_model::record::{Record, TxEvent};
 use trialnet_model::{Action, Condition, Ms, StartCondition, Step, Window};
 
 use crate::view::View;
 use crate::view::steps::StepTrack;
+
+/// The number of recent idle periods that are kept. A block lies between any two, so they span any time limit.
+const MAX_IDLE_PERIODS: usize = 4096;
 
 /// The reasons why a chain without empty blocks must grow.
 #[derive(Clone, Debug, Default)]
@@ -19,15 +22,32 @@ pub(crate) struct Demand {
     awaited_at: Option<u64>,
     /// Since when the chain has had a reason to grow without interruption; `None` while it is idle.
     since: Option<Ms>,
+    /// When the chain last had a reason to grow.
+    last_demanded: Ms,
+    /// The start and the end of each recent period in which the chain neither had to grow, nor grew.
+    idle_periods: VecDeque<(Ms, Ms)>,
 }
 
 impl View {
-    /// Returns since when the chain must make blocks if it has a quorum; `None` while it is idle.
-    pub(crate) fn blocks_demanded_since(&self) -> Option<Ms> {
-        match self.run.plan().network.blocks_need_txs() {
-            true => self.demand.since,
-            false => Some(Ms(0)),
+    /// Returns from when on the chain must make blocks if it has a quorum; `None` while it may stay idle forever. The
+    /// time is in the future while the chain waits for its next empty block, for which it has been `waiting_since`.
+    pub(crate) fn blocks_due_from(&self, waiting_since: Ms) -> Option<Ms> {
+        let network = &self.run.plan().network;
+        let empty_block = match network.empty_block_interval {
+            Some(interval) => Some(waiting_since + interval),
+            None => (!network.blocks_need_txs()).then_some(waiting_since),
+        };
+        let demanded = self.demand.since.map(|since| since.max(waiting_since));
+        demanded.into_iter().chain(empty_block).min()
+    }
+
+    /// Returns the time between `from` and `until` in which the chain was not idle.
+    pub(crate) fn busy_time(&self, from: Ms, until: Ms) -> Ms {
+        let mut busy = until.since(from);
+        for (start, end) in self.demand.idle_periods.iter().rev().take_while(|(_, end)| *end > from) {
+            busy = busy.since(until.min(*end).since(from.max(*start)));
         }
+        busy
     }
 
     /// Returns whether the engine must send transactions of its own to a chain without empty blocks, because the run
@@ -75,10 +95,34 @@ impl View {
 
     /// Updates the demand after the other parts have processed `record`.
     pub(super) fn update_demand(&mut self, record: &Record) {
-        let network = &self.run.plan().network;
-        if !network.blocks_need_txs() {
+        if self.run.plan().network.blocks_need_txs() {
+            self.track_reasons(record);
+        }
+        if self.run.plan().network.may_be_idle() {
+            self.track_idle_time();
+        }
+    }
+
+    fn track_idle_time(&mut self) {
+        let now = self.run.now();
+        if self.demand.since.is_some() {
+            self.demand.last_demanded = now;
+        }
+        let next_block = self.chain.quorum_grew() + self.run.plan().network.block_time;
+        let start = next_block.max(self.demand.last_demanded);
+        if now <= start {
             return;
         }
+        let periods = &mut self.demand.idle_periods;
+        periods.pop_back_if(|(known, _)| *known == start);
+        periods.push_back((start, now));
+        if periods.len() > MAX_IDLE_PERIODS {
+            periods.pop_front();
+        }
+    }
+
+    fn track_reasons(&mut self, record: &Record) {
+        let network = &self.run.plan().network;
         let (height, pending) = (self.chain.quorum_height(), &mut self.demand.pending_txs);
         if let Record::Tx { id, event } = record {
             match event {
