@@ -135,6 +135,20 @@ fn a_halt_counts_as_a_slow_block() {
 }
 
 #[test]
+fn the_maximum_sees_a_halt_wherever_it_is_and_however_it_ends() {
+    for (before, halt, burst) in [(0, 4000, 0), (2000, 4000, 0), (2000, 4000, 9), (7000, 5000, 0)] {
+        let mut sim = begin(BuiltinSeries::BlockTime, Statistic::Max, 1.0);
+        sim.run(before);
+        sim.live = false;
+        sim.run(halt);
+        sim.live = true;
+        sim.tip += burst;
+        sim.run(PERIOD);
+        assert_eq!(conclude(sim).0, Verdict::ExpectationFailed, "{before} {halt} {burst}");
+    }
+}
+
+#[test]
 fn a_node_is_tested_on_its_time_without_a_fault_if_that_is_most_of_the_window() {
     for (cut_at, is_reported) in [(8, true), (2, false)] {
         let mut sim = begin(BuiltinSeries::Memory, Statistic::Slope, MIB);

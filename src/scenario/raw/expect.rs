@@ -211,8 +211,8 @@ tables! {
         /// of each node, "block_time" of the network, "throughput" or "latency" of a load, or a Prometheus metric.
         name: String = required,
         /// The statistic: "last", "min", "max", "mean", a percentile such as "p99", "increase", or "slope" (the change
-        /// per time). Default: "p95" for `block_time` and `latency`, "mean" for `throughput`, "increase" for `proposed`
-        /// and `signed`, and otherwise "last".
+        /// per time). Default: "max" for `block_time`, "p95" for `latency`, "mean" for `throughput`, "increase" for
+        /// `proposed` and `signed`, and otherwise "last".
         of: String,
         /// For `throughput` and `latency`: ID of a `load` step that runs in the background. Default: the top-level
         /// `[load]`.
@@ -223,7 +223,7 @@ tables! {
 
     /// Checks the time between the blocks that the chain commits during the step.
     BlockTime "`block_time`" {
-        /// The percentage of blocks that must meet the bound, from 1 to 100. Default: 95.
+        /// The percentage of blocks that must meet the bound, from 1 to 100. A halt counts as one block. Default: 100.
         percentile: u64,
         /// Maximum time between two blocks.
         at_most: Ms = required,

@@ -23,6 +23,20 @@ pub(crate) fn load(text: &str) -> Result<Plan, Diagnostics> {
 }
 
 #[test]
+fn a_bound_on_the_block_time_is_a_maximum_by_default() {
+    for condition in ["block_time = {", "series = { name = 'block_time',"] {
+        let plan = load(&scenario(&format!(
+            "[[steps]]\nexpect.{condition} at_most = '1s', for = '9s' }}"
+        )))
+        .unwrap();
+        assert_eq!(
+            serde_json::json!(plan.steps[0].action)["expect"]["condition"]["series"]["statistic"],
+            "max"
+        );
+    }
+}
+
+#[test]
 fn a_wipe_keeps_the_signing_state_unless_the_step_gives_it_up() {
     let kept = |keys: &str| {
         let text = scenario(&format!("[[steps]]\nrestart = {{ nodes = [\"validator-0\"], {keys} }}"));

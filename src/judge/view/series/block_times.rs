@@ -23,12 +23,16 @@ struct Growth {
     at: Ms,
     /// The time since the previous growth.
     took: Ms,
+    /// The part of `took` in which the polls showed no new block.
+    halted: Ms,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BlockTimes {
     /// The quorum height, and when it was reached.
     last: Option<(u64, Ms)>,
+    /// For how long the polls have shown that height, and when that was last computed.
+    halted: (Ms, Ms),
     waiting: VecDeque<Growth>,
     /// The Unix times in the recent headers, by height.
     timestamps: BTreeMap<u64, Ms>,
@@ -60,8 +64,17 @@ impl BlockTimes {
                 to,
                 at,
                 took: at.since(since),
+                halted: self.halted.0,
             };
-            self.waiting.extend(self.last.replace((to, at)).map(growth));
+            let growth = self.last.map(growth);
+            self.waiting.extend(growth);
+            self.last = Some((to, at));
+            self.halted = (Ms(0), view.run.now());
+        } else if let Some((_, grew)) = self.last
+            && view.run.now() > self.halted.1 + precision(view)
+        {
+            let until = view.stall_confirmed_until().unwrap_or_default();
+            self.halted = (until.since(grew), view.run.now());
         }
         let mut intervals = Vec::new();
         let has_waited = |growth: &Growth| view.run.now() > growth.at + precision(view);
@@ -72,16 +85,25 @@ impl BlockTimes {
     }
 
     /// Divides a growth into the intervals of its blocks.
-    fn split(&self, view: &View, Growth { from, to, at, took }: Growth) -> Vec<(Ms, Ms, u64)> {
-        let times: Vec<Ms> = self.timestamps.range(from..=to).map(|(_, time)| *time).collect();
-        let blocks = to - from;
+    fn split(&self, view: &View, growth: Growth) -> Vec<(Ms, Ms, u64)> {
+        let Growth { at, took, halted, .. } = growth;
+        let blocks = growth.to - growth.from;
+        let times: Vec<Ms> = (self.timestamps.range(growth.from..=growth.to).map(|(_, time)| *time)).collect();
         let is_complete = times.len() as u64 > blocks && times.is_sorted_by(|earlier, later| earlier < later);
-        match times[..] {
-            [first, .., last] if is_complete && last.since(first).0.abs_diff(took.0) <= precision(view).0 => {
-                times.windows(2).map(|pair| (at, pair[1].since(pair[0]), 1)).collect()
-            }
-            _ => vec![(at, Ms(took.0 / blocks), blocks)],
+        let is_halt = |first_interval: Ms| halted > first_interval + precision(view);
+        if is_complete
+            && times[times.len() - 1].since(times[0]).0.abs_diff(took.0) <= precision(view).0
+            && !is_halt(times[1].since(times[0]))
+        {
+            return times.windows(2).map(|pair| (at, pair[1].since(pair[0]), 1)).collect();
         }
+        let mean = Ms(took.0 / blocks);
+        // The blocks that follow a halt at once must not share its time.
+        if blocks > 1 && is_halt(mean) {
+            let rest = Ms(took.since(halted).0 / (blocks - 1));
+            return vec![(at, halted, 1), (at, rest, blocks - 1)];
+        }
+        vec![(at, mean, blocks)]
     }
 
     /// Returns a time that the longest interval without a point has certainly lasted after the time `since`. That is
@@ -89,7 +111,7 @@ impl BlockTimes {
     pub(crate) fn longest_unfinished(&self, view: &View, since: Ms) -> Ms {
         let awaited = self.waiting.iter().map(|growth| {
             let per_block = Ms(growth.took.0 / (growth.to - growth.from));
-            per_block.min(growth.at.since(since))
+            per_block.max(growth.halted).min(growth.at.since(since))
         });
         let current = self.last.zip(view.stall_confirmed_until());
         let current = current.map(|((_, grew), until)| until.since(grew.max(since)));

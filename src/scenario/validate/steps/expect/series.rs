@@ -106,7 +106,11 @@ impl Validator<'_, '_, '_> {
     }
 
     fn block_time(&mut self, raw: &At<raw::BlockTime>) -> Option<Expect> {
-        let percent = self.out.number_or(&raw.percentile, "percentile", 1..=100, 95)?;
+        let series = Series::Builtin(BuiltinSeries::BlockTime);
+        let statistic = match self.out.number_or(&raw.percentile, "percentile", 1..=100, 100)? {
+            100 => Statistic::Max,
+            percent => Statistic::Percentile(percent.try_into().ok()?),
+        };
         let test = self.out.positive_duration(&raw.at_most).map(|most| Predicate {
             at_most: Some(most.duration().as_secs_f64().into()),
             ..Predicate::default()
@@ -115,11 +119,7 @@ impl Validator<'_, '_, '_> {
             r#for: Some(raw.r#for.clone()?),
             ..WindowKeys::default()
         };
-        let (series, statistic) = (
-            BuiltinSeries::BlockTime,
-            Statistic::Percentile(percent.try_into().ok()?),
-        );
-        self.finish(Series::Builtin(series), statistic, test, (&None, &window), &raw.key)
+        self.finish(series, statistic, test, (&None, &window), &raw.key)
     }
 
     fn throughput(&mut self, raw: &At<raw::Throughput>) -> Option<Expect> {
@@ -385,7 +385,9 @@ impl Validator<'_, '_, '_> {
 
 const fn default_statistic(series: &Series) -> Statistic {
     match series {
-        Series::Builtin(BuiltinSeries::BlockTime | BuiltinSeries::Latency) => Statistic::Percentile(95),
+        // A halt is a single value, which a percentile would ignore.
+        Series::Builtin(BuiltinSeries::BlockTime) => Statistic::Max,
+        Series::Builtin(BuiltinSeries::Latency) => Statistic::Percentile(95),
         Series::Builtin(BuiltinSeries::Throughput) => Statistic::Mean,
         Series::Builtin(BuiltinSeries::Proposed | BuiltinSeries::Signed) => Statistic::Increase,
         _ => Statistic::Last,
