@@ -1,9 +1,9 @@
 //! The failures that steps declare with `fails_with`.
 //!
 //! While such a step runs, findings are stored as usual, but they are not announced and do not end the run. When it
-//! ends, the findings with its code become *declared*, and so do their consequences: the other failures of the same
-//! nodes, except violations of safety. Declared findings do not count for the verdict. Until a failed node commits
-//! another block, the step exempts it from further consequences.
+//! ends, the findings with its code on its nodes become *declared*, and so do their consequences: the other failures of
+//! the same nodes, except violations of safety. Declared findings do not count for the verdict. Until a failed node
+//! commits another block, the step exempts it from further consequences.
 //!
 //! Nothing here lets a node stay broken: `checks/declared_failures.rs` requires that it recovers.
 
@@ -53,11 +53,16 @@ impl DeclaredFailure {
         self.nodes.contains(&node) && view.nodes[node].polls().grew() <= self.ended
     }
 
+    /// Whether the finding `draft` is this failure of `step`, or follows from it.
+    pub(crate) fn covers(&self, view: &View, step: usize, draft: &DraftFinding) -> bool {
+        draft.code == self.code && is_within(view, step, draft) || self.explains(view, step, draft)
+    }
+
     /// Whether the finding `draft` follows from this failure of `step`. The failure of another step never does.
     pub(crate) fn explains(&self, view: &View, step: usize, draft: &DraftFinding) -> bool {
         let can_follow = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed)
             && draft.code != FindingCode::LivenessNotRecovered
-            && draft.step.is_none_or(|other| other == step);
+            && is_within(view, step, draft);
         can_follow
             && match draft.node {
                 Some(node) => self.awaits_repair(view, node),
@@ -71,6 +76,18 @@ impl DeclaredFailure {
         let is_working = |node: &&NodeId| !self.awaits_repair(view, **node);
         let working: Vec<usize> = to_indices(connected.iter().filter(is_working));
         self.nodes.iter().any(|node| self.awaits_repair(view, *node)) && !holds_quorum(view.chain.net(), &working)
+    }
+}
+
+/// Whether `step` can declare the finding `draft`: the step's own finding, one about the whole network, or one on a
+/// node that the step names. A step that names no nodes stands for all of them.
+pub(crate) fn is_within(view: &View, step: usize, draft: &DraftFinding) -> bool {
+    if let Some(own) = draft.step {
+        return own == step;
+    }
+    match (view.run.plan().steps[step].action.named_nodes(), draft.node) {
+        (Some(named), Some(node)) => named.contains(&view.nodes[node].name()),
+        _ => true,
     }
 }
 

@@ -128,7 +128,7 @@ pub struct Outcome {
     pub verdict: verdict::Verdict,
     /// The code of a finding that the run must produce, if any.
     pub code: Option<String>,
-    /// The node that the expected finding must name, if any.
+    /// The node that the expected finding must name, or [`Self::ANY_NODE`].
     pub node: Option<NodeName>,
     /// Text that the expected finding's `observed` field must contain, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -137,6 +137,11 @@ pub struct Outcome {
     /// If set, every step must also either succeed or have a finding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_codes: Option<Vec<String>>,
+}
+
+impl Outcome {
+    /// The `node` that accepts a finding on every node, also on one that no step has acted on.
+    pub const ANY_NODE: &str = "any";
 }
 
 /// The time that a pod's removal is expected to take at most, in addition to its grace period.

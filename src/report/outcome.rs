@@ -2,7 +2,7 @@
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
-use trialnet_model::{Outcome, ScenarioPlan};
+use trialnet_model::{Action, Outcome, Plan, ScenarioPlan, Step};
 
 use crate::describe::prefixed;
 
@@ -15,6 +15,9 @@ pub enum OutcomeMismatch {
     /// The report lacks the finding that the scenario's `outcome` expects. The text describes that finding.
     #[error("the report lacks the finding that `outcome` expects: {0}")]
     MissingFinding(String),
+    /// The finding with this code and on this node fits the scenario's `outcome`, but no step can have caused it.
+    #[error("no step had acted on {1}; if `outcome` means this {0}, give it a `node` or `message_contains`")]
+    Unprovoked(String, String),
     /// The report has a finding, with this code and on this node, that the scenario's `outcome` does not allow.
     #[error("the report has a finding that `outcome` does not allow: {0} on {1}")]
     AdditionalFinding(String, String),
@@ -42,7 +45,7 @@ pub fn check_outcome(plan: &ScenarioPlan, report: &Report) -> Result<(), Outcome
         if outcome.is_some() || !own.findings.is_empty() {
             check_verdict(outcome, own)?;
         }
-        if let Some(mismatch) = outcome.and_then(|outcome| find_mismatch(outcome, own)) {
+        if let Some(mismatch) = outcome.and_then(|outcome| find_mismatch(outcome, network, own)) {
             return Err(mismatch);
         }
         let is_allowed = |code: &FindingCode| {
@@ -80,8 +83,9 @@ fn check_verdict(outcome: Option<&Outcome>, report: &Report) -> Result<(), Outco
 }
 
 /// Returns the first difference between a report's findings and steps and the scenario's `outcome`.
-fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> {
-    let (code, node, message) = (&outcome.code, &outcome.node, outcome.message_contains.as_ref());
+fn find_mismatch(outcome: &Outcome, plan: &Plan, report: &Report) -> Option<OutcomeMismatch> {
+    let (code, message) = (&outcome.code, outcome.message_contains.as_ref());
+    let node = &outcome.node.clone().filter(|node| node != Outcome::ANY_NODE);
     let on_node = |finding: &Finding| node.is_none() || finding.node == *node;
     let fits = |finding: &Finding| on_node(finding) && code.as_ref().is_none_or(|code| finding.code == code.as_str());
     let matches = |finding: &Finding| fits(finding) && message.is_none_or(|text| finding.observed.contains(text));
@@ -93,6 +97,9 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> 
         let message = prefixed(" whose message contains ", message.map(|text| format!("\"{text}\"")));
         return Some(OutcomeMismatch::MissingFinding(format!("{code} on {node}{message}")));
     }
+    if let Some(mismatch) = find_undeclared(outcome, plan, report) {
+        return Some(mismatch);
+    }
     let allowed_codes = outcome.allowed_codes.as_ref()?;
     let is_allowed =
         |finding: &Finding| fits(finding) || (on_node(finding) && allowed_codes.contains(&finding.code.to_string()));
@@ -102,11 +109,7 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> 
         .iter()
         .filter(|finding| finding.code != FindingCode::LivenessFatalError);
     if let Some(other) = independent.find(|finding| !is_allowed(finding)) {
-        let node = other.node.as_deref().unwrap_or("the network");
-        return Some(OutcomeMismatch::AdditionalFinding(
-            other.code.to_string(),
-            node.to_owned(),
-        ));
+        return Some(OutcomeMismatch::AdditionalFinding(other.code.to_string(), place(other)));
     }
     let has_finding = |step| report.findings.iter().any(|finding| finding.step == Some(step));
     let was_ended_by_invariant = report.findings.iter().any(|finding| finding.step.is_none());
@@ -115,11 +118,121 @@ fn find_mismatch(outcome: &Outcome, report: &Report) -> Option<OutcomeMismatch> 
     Some(OutcomeMismatch::Step(step.index + 1, step.title.clone()))
 }
 
+/// Returns a failure of the chain that has the code of the `outcome`, or else its verdict, but is another bug: it is
+/// on another node than the named one or, if the `outcome` identifies no finding, no step can have caused it.
+fn find_undeclared(outcome: &Outcome, plan: &Plan, report: &Report) -> Option<OutcomeMismatch> {
+    for finding in report
+        .findings
+        .iter()
+        .filter(|finding| finding.class < Class::Infrastructure)
+    {
+        let has_code = outcome.code.as_ref().map(|code| finding.code == code.as_str());
+        if !has_code.unwrap_or(finding.class == outcome.verdict) {
+            continue;
+        }
+        let code = finding.code.to_string();
+        match (outcome.node.as_deref(), finding.node.as_deref()) {
+            (Some(named), Some(node)) if named != Outcome::ANY_NODE && named != node => {
+                return Some(OutcomeMismatch::AdditionalFinding(code, place(finding)));
+            }
+            (None, _) if outcome.message_contains.is_none() && !follows_step(finding, plan, report) => {
+                return Some(OutcomeMismatch::Unprovoked(code, place(finding)));
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Whether a step that acts on the node of `finding` has begun. In a scenario that only observes the network, or whose
+/// faults are random, every finding counts.
+fn follows_step(finding: &Finding, plan: &Plan, report: &Report) -> bool {
+    if plan.chaos.is_some() || !plan.steps.iter().any(acts) {
+        return true;
+    }
+    // A step's own finding may be on any node that the step tests.
+    let node = finding.node.as_ref().filter(|_| finding.step.is_none());
+    let begun = report.steps.iter().filter(|step| step.began_ms.is_some());
+    let mut acting = begun
+        .filter_map(|step| plan.steps.get(step.index))
+        .filter(|step| acts(step));
+    acting.any(|step| match (step.action.named_nodes(), node) {
+        // Any node may depend on a service.
+        (Some(named), Some(node)) => named.iter().any(|name| *name == node || plan.service(name).is_some()),
+        _ => true,
+    })
+}
+
+/// Whether a step does something to the network. The load of the whole run is only the background of the other steps.
+const fn acts(step: &Step) -> bool {
+    match &step.action {
+        Action::Load(load) => load.duration.is_some(),
+        Action::Expect(_) | Action::Resource(_) | Action::Wait(_) | Action::Join { .. } | Action::Remote(_) => false,
+        // The step of the fault has named the nodes.
+        Action::Heal { .. } => false,
+        _ => true,
+    }
+}
+
+fn place(finding: &Finding) -> String {
+    finding.node.as_deref().unwrap_or("the network").to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+    use crate::sample;
+
+    /// Returns whether an `outcome` with these further `keys` accepts forks on `nodes`, after `begun` steps have begun.
+    /// The second step of the sample kills `validator-2`.
+    fn accepts(keys: serde_json::Value, begun: usize, nodes: &[Option<&str>]) -> bool {
+        let mut outcome = keys;
+        outcome["verdict"] = "safety-violated".into();
+        let mut report = sample::violated();
+        for step in &mut report.steps {
+            step.began_ms = (step.index < begun).then_some(0);
+        }
+        report.findings.clear();
+        for node in nodes {
+            report.findings.push(Finding {
+                node: node.map(str::to_owned),
+                ..sample::fork()
+            });
+        }
+        find_mismatch(&from_value(outcome).unwrap(), &sample::plan(), &report).is_none()
+    }
+
+    #[test]
+    fn an_outcome_without_a_node_covers_the_nodes_that_steps_have_acted_on() {
+        for keys in [json!({}), json!({ "code": "safety/fork" })] {
+            for (begun, nodes, is_accepted) in [
+                (2, &[Some("validator-2")][..], true),
+                (2, &[None], true),
+                (1, &[Some("validator-2")], false),
+                (1, &[None], false),
+                (3, &[Some("full-0")], false),
+                (3, &[Some("validator-2"), Some("full-0")], false),
+            ] {
+                assert_eq!(accepts(keys.clone(), begun, nodes), is_accepted, "{begun} {nodes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_outcome_that_identifies_its_finding_needs_no_step_and_covers_no_other_node() {
+        for keys in [
+            json!({ "node": "full-0" }),
+            json!({ "node": "any" }),
+            json!({ "message_contains": "00D1E5F3" }),
+        ] {
+            assert!(accepts(keys.clone(), 0, &[Some("full-0")]), "{keys}");
+        }
+        let both = [Some("validator-2"), Some("full-0")];
+        assert!(!accepts(json!({ "node": "validator-2" }), 3, &both));
+        assert!(accepts(json!({ "node": "any" }), 3, &both));
+    }
 
     #[test]
     fn outcome_checks_message_and_allowed_codes() {
@@ -138,7 +251,8 @@ mod tests {
         .unwrap();
         let wrong = |report: &Report, message_contains: &str, allowed_codes: Option<&[&str]>| {
             let outcome = json!({ "verdict": "expectation-failed", "code": "expect/log", "node": "a", "message_contains": message_contains, "allowed_codes": allowed_codes });
-            find_mismatch(&from_value(outcome).unwrap(), report).map_or(String::new(), |mismatch| mismatch.to_string())
+            find_mismatch(&from_value(outcome).unwrap(), &Plan::default(), report)
+                .map_or(String::new(), |mismatch| mismatch.to_string())
         };
         assert_eq!(wrong(&report, "panic", None), "");
         assert_eq!(wrong(&report, "panic", Some(&["expect/tx"])), "");

@@ -104,9 +104,10 @@ impl Document {
         }
     }
 
-    /// Makes the `outcome` of the network of `plan` expect a finding with this class and code.
+    /// Makes the `outcome` of the network of `plan` expect a finding with this class and code, on any node.
     pub fn expect_finding(&mut self, plan: &Plan, class: Class, code: &str) {
-        let outcome = InlineTable::from_iter([("verdict", class.as_str()), ("code", code)]);
+        let node = trialnet_model::Outcome::ANY_NODE;
+        let outcome = InlineTable::from_iter([("verdict", class.as_str()), ("code", code), ("node", node)]);
         self.insert(&own_path(plan, &["outcome"]), toml_edit::value(outcome));
     }
 

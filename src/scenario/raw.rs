@@ -242,7 +242,8 @@ tables! {
         when: Config,
         /// Code of a finding (a problem detected during the run) that the run must report.
         code: String,
-        /// The node that the finding in `code` must refer to.
+        /// The node that the finding in `code` must refer to, or "any". Without this key and `message_contains`, the
+        /// finding must follow a step that has acted on its node.
         node: String,
         /// Text that must appear in the observed value that the finding in `code` reports.
         message_contains: String,

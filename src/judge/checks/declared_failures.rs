@@ -8,7 +8,7 @@ use trialnet_model::verdict::Class;
 
 use crate::check::{Check, CheckId};
 use crate::checks::agreement::Agreement;
-use crate::declared_failures::DeclaredFailure;
+use crate::declared_failures::{DeclaredFailure, is_within};
 use crate::expect::StepOutcome;
 use crate::findings::{DraftFinding, FindingEntry, Symptom};
 use crate::ledger::{Evaluation, Ledger};
@@ -66,8 +66,7 @@ impl Declarations {
         let Some((code, began)) = declared.and_then(|code| Some((code, view.steps[step].began()?))) else {
             return;
         };
-        let is_in_step =
-            |entry: &&FindingEntry| entry.draft.detected >= began && entry.draft.step.is_none_or(|own| own == step);
+        let is_in_step = |entry: &&FindingEntry| entry.draft.detected >= began && is_within(view, step, &entry.draft);
         let conflicts = agreement.conflicts.findings(view);
         let all = ledger.findings().entries().chain(&conflicts);
         let matching = all.filter(is_in_step).filter(|entry| entry.draft.code == code);
@@ -94,12 +93,10 @@ impl Declarations {
             }
         } else if !is_excused && !has_finding(ledger, step) && view.steps[step].failed().is_none() {
             let observed = "the step ended without that finding";
-            let draft = DraftFinding::new(
-                FindingCode::ExpectFailure,
-                began,
-                format!("a failure with {code}"),
-                observed,
-            );
+            let named = view.run.plan().steps[step].action.named_nodes();
+            let place = named.map_or_default(|nodes| format!(" on {}", join_list(nodes.into_iter().cloned())));
+            let expected = format!("a failure with {code}{place}");
+            let draft = DraftFinding::new(FindingCode::ExpectFailure, began, expected, observed);
             ledger.report(view, check_of(step), draft.in_step(step));
             self.0.insert(step, StepOutcome::Failed(observed.to_owned()));
         } else if is_excused {

@@ -18,6 +18,24 @@ fn drill(code: FindingCode) -> Sim {
     sim
 }
 
+fn command_in_validator_3() -> Run {
+    Run {
+        command: CommandLine::Text("damage".to_owned()),
+        env: BTreeMap::new(),
+        place: Place::Node {
+            node: "validator-3".to_owned(),
+            component: "node".to_owned(),
+        },
+        rpc_node: "validator-3".to_owned(),
+        timeout: Ms::secs(60),
+        exit_code: 0,
+        window: Window::Now,
+        changes_data: false,
+        operation: None,
+        optional: false,
+    }
+}
+
 /// Makes `validator-3` report a wrong application state for the next block, and then stop following the chain.
 fn diverge(sim: &mut Sim) -> u64 {
     sim.states = false;
@@ -140,6 +158,45 @@ fn a_declared_failure_hides_no_violation_of_safety_and_no_other_node() {
     sim.exited(1, false);
     end_step(&mut sim);
     assert_only_finding(&sim.tear_down(), "liveness/exit", Class::LivenessFailed, Some(1));
+}
+
+#[test]
+fn a_step_that_names_nodes_declares_only_their_failure() {
+    let absent = ["LivenessFailed liveness/exit", "ExpectationFailed expect/failure"];
+    for (crashed, expected) in [(&[3][..], &absent[..0]), (&[0, 3], &absent[..1]), (&[0], &absent[..])] {
+        let mut plan = plan(7);
+        let step = plan.step(None, Action::Run(command_in_validator_3()));
+        plan.steps[step].fails_with = Some(FindingCode::LivenessExit);
+        let mut sim = Sim::up(&plan);
+        sim.began(step);
+        for &i in crashed {
+            sim.exited(i, false);
+        }
+        sim.ended(step);
+        let findings = sim.findings.iter();
+        let found: Vec<_> = findings.map(|one| format!("{:?} {}", one.class, one.code)).collect();
+        assert_eq!(found, expected, "{crashed:?}");
+        assert!(
+            sim.findings
+                .iter()
+                .all(|one| one.node.as_deref() != Some("validator-3"))
+        );
+    }
+}
+
+#[test]
+fn a_stall_that_a_step_declares_hides_no_crash_of_another_node() {
+    let mut plan = plan(4);
+    let step = plan.step(None, Action::Run(command_in_validator_3()));
+    plan.steps[step].fails_with = Some(FindingCode::LivenessStall);
+    let mut sim = Sim::up(&plan);
+    sim.began(step);
+    sim.live = false;
+    sim.run(5000);
+    sim.exited(0, false);
+    sim.ended(step);
+    let codes: Vec<_> = sim.findings.iter().map(|finding| finding.code).collect();
+    assert_eq!(codes, [FindingCode::LivenessExit]);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codes::FindingCode;
 use crate::codes::scenario::CONTRADICTION;
+use crate::plan::command::Place;
 use crate::plan::{membership, upgrade};
 use crate::{Condition, Expect, Fault, Ms, NodeName};
 
@@ -191,6 +192,27 @@ pub enum Action {
     },
     /// Has the judge evaluate an expectation.
     Expect(Expect),
+}
+
+impl Action {
+    /// Returns the nodes and services that the action changes or tests; `None` if it names none, or reaches the whole
+    /// network, like a transaction or an upgrade at a height.
+    #[must_use]
+    pub fn named_nodes(&self) -> Option<Vec<&NodeName>> {
+        let nodes = match self {
+            Self::Upgrade(upgrade) if upgrade.halt.is_none() && upgrade.proposal.is_none() => {
+                return Some(upgrade.nodes().collect());
+            }
+            Self::Fault(fault) => fault.targets.nodes(),
+            Self::Start { nodes } | Self::Evict { nodes, .. } => nodes,
+            Self::CorruptFiles(corrupt) => &corrupt.nodes,
+            Self::Snapshot(snapshot) => &snapshot.nodes,
+            Self::Run(run) if let Place::Node { node, .. } = &run.place => std::slice::from_ref(node),
+            Self::Expect(expect) => expect.nodes.as_ref()?,
+            _ => return None,
+        };
+        Some(nodes.iter().collect())
+    }
 }
 
 /// A step that sends transactions at a constant rate, or at one that rises in stages.

@@ -33,8 +33,9 @@ tables! {
         /// Continues with the next step even if this one fails. Only for `expect`, `run`, `upgrade` and `rollback`
         /// steps.
         r#continue: bool,
-        /// Code of a finding that must occur while this step runs, such as "upgrade/exited". The step then succeeds,
-        /// and later steps must repair the nodes. Only for `expect`, `run`, `upgrade`, `rollback` and `wait` steps.
+        /// Code of a finding that must occur while this step runs, such as "upgrade/exited", on one of the step's nodes
+        /// if it names any. The step then succeeds, and later steps must repair the nodes. Only for `expect`, `run`,
+        /// `upgrade`, `rollback` and `wait` steps.
         fails_with: String,
         /// Starts the next step without waiting for this one. Only for `load`, `wait`, `restart`, `upgrade`, `apply`,
         /// `patch`, `run` and `expect` steps.

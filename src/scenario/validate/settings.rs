@@ -133,7 +133,10 @@ fn validate_outcome(net: &CheckedNetwork, raw: Option<&At<raw::Outcome>>, out: &
         let message = format!("unknown finding code \"{finding}\"");
         out.report(code::UNKNOWN_VALUE, &finding.at, message, "unknown code", help);
     }
-    if let Some(node) = raw.node.as_ref().filter(|node| net.plan.service(node).is_none()) {
+    if let Some(node) = &raw.node
+        && node.value != Outcome::ANY_NODE
+        && net.plan.service(node).is_none()
+    {
         resolve_node_or_twin(net, node, out);
     }
     let only = raw.allowed_codes.is_some() || raw.only.value() == Some(true);
