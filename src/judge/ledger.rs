@@ -181,10 +181,7 @@ impl Ledger {
 
     /// Stores the declared `failure` of the `step` that `began` at this time, and turns its findings into exemptions.
     pub(crate) fn declare(&mut self, view: &View, step: usize, began: Ms, failure: DeclaredFailure) {
-        let is_declared = |draft: &DraftFinding| {
-            let has_code = draft.code == failure.code && draft.step.is_none_or(|own| own == step);
-            draft.detected >= began && (has_code || failure.explains(view, step, draft))
-        };
+        let is_declared = |draft: &DraftFinding| draft.detected >= began && failure.covers(view, step, draft);
         for Account { tallies, findings } in self.accounts.values_mut() {
             let entries = findings.iter().filter_map(|index| self.findings.get(*index));
             for entry in entries.filter(|entry| is_declared(&entry.draft)) {
