@@ -103,6 +103,8 @@ struct Sim {
     wrong_hashes: BTreeMap<(usize, u64), String>,
     /// The number of blocks by which a node's samples understate its height.
     understate_by: Vec<u64>,
+    /// The node that reports that it is syncing, if any.
+    syncing: Option<usize>,
     /// Whether the nodes report their application state.
     states: bool,
     /// The finalized height that every node reports, up to its own height.
@@ -328,6 +330,7 @@ impl Sim {
             disconnected_at: vec![None; nodes],
             wrong_hashes: BTreeMap::new(),
             understate_by: vec![0; nodes],
+            syncing: None,
             states: true,
             finalized: None,
             highest_finalized: vec![u64::MAX; nodes],
@@ -512,7 +515,7 @@ impl Sim {
                 .finalized
                 .map(|finalized| finalized.min(height).min(self.highest_finalized[i])),
             hash,
-            catching_up: false,
+            catching_up: self.syncing == Some(i),
             version: "1".to_owned(),
             chain: "c".to_owned(),
         }));

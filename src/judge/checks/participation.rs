@@ -1,4 +1,6 @@
 //! `participation`: every validator that follows the chain also signs blocks, unless a fault can keep it from that.
+//!
+//! After the last step, the run waits until each validator has signed again, or has missed enough blocks for a finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +18,7 @@ use crate::view::nodes::NodeId;
 const PARTICIPATION: CheckId = CheckId::Invariant(Invariant::Participation);
 /// The number of consecutive blocks without a validator's signature that is a finding.
 const MAX_UNSIGNED_BLOCKS: u64 = 20;
-/// The same number at the end of a run in which the validator has signed nothing.
+/// The same number after the last step, if the validator has signed nothing.
 const MIN_BLOCKS_OF_RUN: u64 = 10;
 /// How long those blocks must take. On a very fast chain, a short delay of the host costs many votes.
 const MIN_DURATION: Ms = Ms::secs(4);
@@ -25,8 +27,10 @@ const MAX_READ_DELAY: Ms = Ms::secs(10);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Participation {
-    /// The validators that have signed a block, or were exempt from one.
+    /// The validators that have signed a block, were exempt from one, or have a finding.
     evaluated: BTreeSet<NodeId>,
+    /// The obligations of the validators that still owed a signature when the wait for it ended.
+    undecided: BTreeMap<NodeId, Obligation>,
     /// The validators whose latest blocks lack their signature.
     silences: BTreeMap<NodeId, Silence>,
 }
@@ -50,19 +54,18 @@ impl Check for Participation {
                     }
                 }
             }
-            Record::Phase(Phase::Auditing) => {
-                for (&node, silence) in &self.silences {
-                    if view.participation.is_silent_above(node, 0) && silence.exceeds(view, MIN_BLOCKS_OF_RUN) {
-                        ledger.report(view, PARTICIPATION, silence.to_draft(view, node));
-                    }
-                }
-            }
+            Record::Phase(Phase::Auditing) => self.conclude(view, ledger),
             _ => {}
         }
     }
 
-    /// A validator that has missed only the few blocks of a short run has no obligation.
     fn obligations(&self, view: &View) -> Vec<Obligations> {
+        if !view.participation.shows_signers() {
+            return vec![Obligations::waived(
+                PARTICIPATION,
+                "the signers of the blocks are unknown",
+            )];
+        }
         let blocks = view.participation.blocks();
         let end = view.run.auditing().unwrap_or(view.run.now());
         let is_unread = match blocks {
@@ -72,24 +75,63 @@ impl Check for Participation {
                 due > view.participation.read_height().saturating_add(MAX_UNSIGNED_BLOCKS)
             }
         };
-        let mut list: Vec<_> = self
-            .evaluated
-            .iter()
-            .map(|node| (Some(*node), Obligation::Evaluated))
-            .collect();
-        if is_unread {
-            let (expected, observed) = ("the signers of the blocks", "no node returned those of the last blocks");
-            let draft = DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed);
-            list.push((None, Obligation::unchecked(draft)));
+        let mut list = Vec::new();
+        for node in view.nodes.ids_where(|_| true) {
+            let obligation = match self.undecided.get(&node) {
+                Some(undecided) => undecided.clone(),
+                None if self.evaluated.contains(&node) => Obligation::Evaluated,
+                None if view.chain.power(&view.nodes, node) == 0 => continue,
+                None if view.run.auditing().is_none() => Obligation::Unchecked(None),
+                None => Obligation::waived("the chain made too few blocks that it could sign"),
+            };
+            list.push((Some(node), obligation));
         }
-        if !view.participation.shows_signers() || list.is_empty() && self.silences.is_empty() {
-            return Vec::new();
+        if is_unread {
+            list.push((None, unread_signers(view)));
         }
         vec![Obligations::new(PARTICIPATION, list).with_extent(count(blocks, "block"))]
     }
 }
 
+fn unread_signers(view: &View) -> Obligation {
+    let observed = "no node returned those of the last blocks";
+    let code = FindingCode::EvidenceNotEvaluated;
+    Obligation::unchecked(DraftFinding::new(
+        code,
+        view.run.now(),
+        "the signers of the blocks",
+        observed,
+    ))
+}
+
 impl Participation {
+    /// Judges the silences that last until the closing audit.
+    fn conclude(&mut self, view: &View, ledger: &mut Ledger) {
+        for (&node, silence) in &self.silences {
+            if silence.is_too_long(view, node) {
+                ledger.report(view, PARTICIPATION, silence.to_draft(view, node));
+            }
+        }
+        let goal = view.settle.goal().unwrap_or(0);
+        let deadline = view.run.settling().unwrap_or_default() + view.run.plan().timeouts.settle;
+        for node in view.list_owed_signatures() {
+            let obligation = if view.participation.unread_above(&view.run, &view.chain).is_some() {
+                unread_signers(view)
+            } else if view.run.now() > deadline {
+                let observed = "it signed none of the last blocks, and there were too few to tell why";
+                let expected = "a signature after the last step";
+                let draft = DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed);
+                Obligation::unchecked(draft.on_node(node))
+            } else if view.participation.is_silent_above(node, goal.saturating_sub(1)) {
+                Obligation::waived("the run ended before it had signed again")
+            } else {
+                // It has missed a block only after the wait.
+                continue;
+            };
+            self.undecided.insert(node, obligation);
+        }
+    }
+
     /// Evaluates the block at `height` for a validator; `None` if the block alone proves nothing.
     fn evaluate(&mut self, view: &View, node: NodeId, height: u64) -> Option<Evaluation> {
         if !view.participation.is_silent_above(node, height.saturating_sub(1)) {
@@ -112,16 +154,20 @@ impl Participation {
             blocks: 0,
         });
         (silence.last_height, silence.blocks) = (height, silence.blocks + 1);
-        let is_violated = silence.exceeds(view, MAX_UNSIGNED_BLOCKS);
-        is_violated
-            .then(|| self.silences.remove(&node))
-            .flatten()
-            .map(|silence| silence.to_draft(view, node).into())
+        if !silence.is_too_long(view, node) {
+            return None;
+        }
+        self.evaluated.insert(node);
+        Some(self.silences.remove(&node)?.to_draft(view, node).into())
     }
 }
 
 impl Silence {
-    fn exceeds(&self, view: &View, blocks: u64) -> bool {
+    fn is_too_long(&self, view: &View, node: NodeId) -> bool {
+        let blocks = match view.run.settling() {
+            Some(_) if view.participation.is_silent_above(node, 0) => MIN_BLOCKS_OF_RUN,
+            _ => MAX_UNSIGNED_BLOCKS,
+        };
         // With epochs, a validator votes only once in each.
         let network = &view.run.plan().network;
         let two_epochs = network

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::Ms;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Phase, Record};
+use trialnet_model::{Invariant, Ms};
 
 use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, Symptom};
@@ -15,6 +15,7 @@ use crate::view::View;
 use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;
+use crate::view::nodes::polls::MAX_GAP;
 use crate::view::settle::Settling;
 
 #[derive(Clone, Debug, Default)]
@@ -25,6 +26,8 @@ pub(crate) struct Recovery {
     expired: bool,
     /// After the last step: the final height of each node, and when it last grew.
     finalized: BTreeMap<NodeId, (u64, Ms)>,
+    /// After the last step: when each node was last neither syncing nor without peers.
+    last_ready: BTreeMap<NodeId, Ms>,
     /// The progress of each node when the final recovery ended.
     result: Option<BTreeMap<NodeId, Settling>>,
 }
@@ -49,20 +52,15 @@ impl Check for Recovery {
             if height > last.0 {
                 *last = (height, view.run.now());
             }
+            if view.recovery().describe_unreadiness(node).is_none() {
+                self.last_ready.insert(node, view.run.now());
+            }
         }
         if !self.expired && view.run.now() > since + view.run.plan().timeouts.settle {
             self.check_final_recovery(view, since, ledger);
         }
         if matches!(record, Record::Phase(Phase::Auditing | Phase::TearingDown)) {
-            self.result = view.recovery().settling();
-            for (node, _) in self
-                .result
-                .iter()
-                .flatten()
-                .filter(|(_, state)| **state == Settling::Done)
-            {
-                ledger.record(view, CheckId::RECOVERY, Some(*node), Evaluation::Fine);
-            }
+            self.conclude(view, ledger);
         }
     }
 
@@ -113,6 +111,20 @@ impl Recovery {
         self.expired
     }
 
+    /// Stores how far each node has come in the final recovery.
+    fn conclude(&mut self, view: &View, ledger: &mut Ledger) {
+        self.result = view.recovery().settling();
+        for (node, state) in self.result.iter_mut().flatten() {
+            // Some clients sync for a moment whenever they have missed a block.
+            if *state == Settling::Rejoining && self.last_ready.contains_key(node) {
+                *state = Settling::Done;
+            }
+            if *state == Settling::Done {
+                ledger.record(view, CheckId::RECOVERY, Some(*node), Evaluation::Fine);
+            }
+        }
+    }
+
     /// Returns the deadline by which the targets of a chaos fault must catch up. `None` if the fault
     /// has failed or is not reverted yet, if its recovery is already judged, or if the chain is allowed to halt.
     fn chaos_deadline(&self, view: &View, fault: FaultId) -> Option<Ms> {
@@ -126,11 +138,11 @@ impl Recovery {
         Some(from.max(view.quorum.liveness().live_since?) + tracked.recovery_timeout())
     }
 
-    /// Reports the nodes that have not recovered within `timeouts.settle` after `since`. The wait for finality lasts
-    /// longer while it makes progress, because its length depends on the chain.
+    /// Reports the nodes that have not recovered within `timeouts.settle` after `since`. The waits for finality and
+    /// for signatures last longer while they make progress, because their length depends on the chain.
     fn check_final_recovery(&mut self, view: &View, since: Ms, ledger: &mut Ledger) {
         let timeout = view.run.plan().timeouts.settle;
-        let mut is_finalizing = false;
+        let mut keeps_waiting = awaits_signatures(view, ledger);
         for (node_id, state) in view.recovery().settling().into_iter().flatten() {
             let node = &view.nodes[node_id];
             let Some(awaited) = view.recovery().describe_settling(node_id, state) else {
@@ -140,8 +152,15 @@ impl Recovery {
                 Some(_) => self.finalized.get(&node_id).map_or(since, |(_, at)| *at),
                 None => node.polls().grew(),
             };
-            if matches!(state, Settling::Finalizing(_)) && view.run.now() <= progressed + timeout {
-                is_finalizing = true;
+            let may_wait = match state {
+                Settling::Finalizing(_) => view.run.now() <= progressed + timeout,
+                Settling::Rejoining => {
+                    (self.last_ready.get(&node_id)).is_some_and(|at| view.run.now() <= *at + MAX_GAP)
+                }
+                _ => false,
+            };
+            if may_wait {
+                keeps_waiting = true;
                 continue;
             }
             self.expired = true;
@@ -155,8 +174,16 @@ impl Recovery {
             let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
             ledger.report(view, CheckId::RECOVERY, draft.on_node(node_id).at_height(node.height()));
         }
-        self.expired |= !is_finalizing;
+        self.expired |= !keeps_waiting;
     }
+}
+
+/// Whether further blocks are being read that will decide `participation` for a validator.
+fn awaits_signatures(view: &View, ledger: &Ledger) -> bool {
+    let check = CheckId::Invariant(Invariant::Participation);
+    let is_reported = |node: NodeId| ledger.findings_of(check).any(|entry| entry.draft.node == Some(node));
+    view.run.now() <= view.participation.last_read() + view.run.plan().timeouts.settle
+        && !view.list_owed_signatures().into_iter().all(is_reported)
 }
 
 /// Reports the targets of a chaos fault that have not recovered. Targets that another fault holds down

@@ -73,6 +73,56 @@ fn unread_signers_are_missing_evidence() {
     }
 }
 
+/// Waits after the last step like the engine, and returns the report and the number of blocks that this took.
+fn settle(mut sim: Sim) -> (Report, u64) {
+    sim.push(Record::Phase(Phase::Settling));
+    let mut blocks = 0;
+    while !sim.judge.view().is_settled() && !sim.judge.is_settle_over() && !sim.judge.should_stop() {
+        sim.run(BLOCK);
+        blocks += 1;
+    }
+    (sim.tear_down(), blocks)
+}
+
+#[test]
+fn the_run_waits_for_a_validator_that_is_silent_at_its_end() {
+    // The verdict needs more time than `timeouts.settle`.
+    let mut plan = plan(4);
+    plan.timeouts.settle = Ms::secs(2);
+    for (signed, missed) in [(0, 0), (0, 5), (10, 0), (10, 3)] {
+        let mut sim = up_with_signers(&plan, ALL);
+        sim.run(signed * BLOCK);
+        sim.signers = Some(WITHOUT_LAST.to_vec());
+        sim.run(missed * BLOCK);
+        assert_only_finding(&settle(sim).0, "liveness/participation", Class::LivenessFailed, Some(3));
+    }
+}
+
+#[test]
+fn the_signatures_of_a_healthy_run_take_no_further_block() {
+    let mut sim = up_with_signers(&plan(4), WITHOUT_LAST);
+    sim.run(5 * BLOCK);
+    sim.signers = Some(ALL.to_vec());
+    let (report, blocks) = settle(sim);
+    assert_passed(&report);
+    assert_eq!(states(&report, "participation"), [(ObligationState::Held, 4)]);
+    assert_eq!(blocks, settle(Sim::up(&plan(4))).1);
+}
+
+#[test]
+fn a_short_run_whose_signers_cannot_be_read_does_not_pass() {
+    let mut sim = up_with_signers(&plan(4), ALL);
+    sim.signers = None;
+    assert_eq!(settle(sim).0.verdict, Verdict::Inconclusive);
+}
+
+#[test]
+fn a_signature_that_the_run_did_not_wait_for_is_waived() {
+    let report = up_with_signers(&plan(4), WITHOUT_LAST).finish();
+    let expected = [(ObligationState::Waived, 1), (ObligationState::Held, 3)];
+    assert_eq!(states(&report, "participation"), expected);
+}
+
 /// Runs a step that expects every validator to take part in a block, and returns the findings.
 fn expect_one_block(series: BuiltinSeries, signers: Option<&[usize]>) -> Vec<String> {
     let condition = SeriesCondition {

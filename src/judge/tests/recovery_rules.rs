@@ -89,6 +89,93 @@ fn only_a_validator_that_is_not_slowed_down_must_sign_to_recover() {
     }
 }
 
+fn report_peers(sim: &mut Sim, i: usize, count: u64) {
+    sim.push(Record::Peers {
+        node: format!("validator-{i}"),
+        sent: Ms(sim.at),
+        count,
+        names: Vec::new(),
+    });
+}
+
+/// Makes `validator-3` report that it is syncing, or else that it has lost its peers. Returns the message for that.
+fn make_unready(sim: &mut Sim, is_syncing: bool) -> &'static str {
+    if is_syncing {
+        sim.syncing = Some(3);
+        return "validator-3 reports that it is syncing";
+    }
+    report_peers(sim, 3, 3);
+    report_peers(sim, 3, 0);
+    "validator-3 has no peers"
+}
+
+#[test]
+fn a_recovered_node_is_not_syncing_and_has_peers() {
+    for is_syncing in [true, false] {
+        let mut plan = plan(4);
+        let kill = plan.with_fault("f", sample::KILL, &[3], HELD);
+        let recovery = expect_recovery(&mut plan);
+        let mut sim = Sim::up(&plan);
+        sim.kill(kill, 3);
+        sim.restart("f", 3);
+        let message = make_unready(&mut sim, is_syncing);
+        sim.began(recovery);
+        sim.run(2000);
+        assert_awaits(&sim.judge.step_outcome(recovery), Some(message));
+        // The health check of an upgrade asks the same question.
+        let gate = sim.judge.view().gate_status("f", 0);
+        assert!(matches!(&gate, crate::GateStatus::Waiting(_, text) if text.ends_with(message)));
+
+        let mut stuck = sim.clone();
+        stuck.run(8000);
+        assert_finding(&stuck.tear_down(), "expect/recovery", Class::LivenessFailed, Some(3));
+        sim.syncing = None;
+        report_peers(&mut sim, 3, 1);
+        sim.run(BLOCK);
+        assert_awaits(&sim.judge.step_outcome(recovery), None);
+    }
+}
+
+#[test]
+fn the_final_recovery_needs_a_node_that_is_not_syncing_and_has_peers() {
+    for is_syncing in [true, false] {
+        let mut sim = Sim::up(&plan(4));
+        let message = make_unready(&mut sim, is_syncing);
+        sim.push(Record::Phase(Phase::Settling));
+        sim.run(6000);
+        let report = sim.tear_down();
+        let finding = assert_only_finding(&report, "liveness/not-recovered", Class::LivenessFailed, Some(3));
+        assert!(finding.observed.contains(message), "{finding:?}");
+    }
+}
+
+#[test]
+fn a_short_sync_after_the_final_recovery_is_no_failure() {
+    let mut sim = Sim::up(&plan(4));
+    sim.push(Record::Phase(Phase::Settling));
+    sim.run(2000);
+    sim.syncing = Some(3);
+    sim.run(BLOCK);
+    assert_passed(&sim.tear_down());
+}
+
+#[test]
+fn only_a_node_that_can_have_peers_needs_them() {
+    let is_ready = |sim: &Sim, i| sim.judge.view().recovery().describe_unreadiness(node_id(i)).is_none();
+    let mut plan = plan_with_leaf_node();
+    plan.network.discovery.seeds = [(0, 1)].into();
+    let kill = plan.with_fault("f", sample::KILL, &[3], HELD);
+    let mut sim = Sim::up(&plan);
+    for (i, counts) in [(0, [0, 0]), (1, [3, 0]), (4, [1, 0])] {
+        counts.into_iter().for_each(|count| report_peers(&mut sim, i, count));
+    }
+    assert!(is_ready(&sim, 0), "the node has never reported a peer");
+    assert!(is_ready(&sim, 1), "a seed node");
+    assert!(!is_ready(&sim, 4));
+    sim.kill(kill, 3);
+    assert!(is_ready(&sim, 4), "its only peer is down");
+}
+
 #[test]
 fn the_signers_of_the_last_block_need_not_be_known() {
     let mut sim = Sim::up(&plan(4));

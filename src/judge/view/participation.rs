@@ -19,6 +19,8 @@ pub(crate) struct Participation {
     read_height: u64,
     /// The number of blocks that have been read.
     blocks: u64,
+    /// When a block was last read.
+    last_read: Ms,
     /// When a block was last read whose parent was skipped.
     last_skip: Option<Ms>,
     /// The number of blocks that each node has proposed or signed.
@@ -51,6 +53,7 @@ impl Participation {
         }
         self.read_height = self.read_height.max(height);
         self.blocks += 1;
+        self.last_read = run.now();
         for node in key_holders(nodes, proposer.as_slice()) {
             *self.counts.entry((BuiltinSeries::Proposed, node)).or_default() += 1;
         }
@@ -69,6 +72,10 @@ impl Participation {
     /// Returns the height up to which the blocks have been read or skipped.
     pub(crate) const fn read_height(&self) -> u64 {
         self.read_height
+    }
+
+    pub(crate) const fn last_read(&self) -> Ms {
+        self.last_read
     }
 
     pub(crate) const fn shows_signers(&self) -> bool {

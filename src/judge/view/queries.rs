@@ -10,6 +10,7 @@ use crate::text::join_list;
 use crate::view::View;
 use crate::view::nodes::{NodeId, NodeTrack};
 use crate::view::recovery::GateStatus;
+use crate::view::settle::Settling;
 use crate::view::upgrade_halts::HaltStatus;
 
 impl View {
@@ -143,10 +144,31 @@ impl View {
         self.recovery().gate_status(id, goal)
     }
 
-    /// Whether the network has recovered after the last step, and the blocks of the steps are final.
+    /// Whether the network has recovered after the last step, the blocks of the steps are final, and no validator owes
+    /// a signature.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.recovery().is_settled()
+        self.recovery().is_settled() && self.list_owed_signatures().is_empty()
+    }
+
+    /// Returns the validators that follow the chain after the last step, but have not shown that they still sign. Each
+    /// must sign the last block of the steps or a later one; once a later one is known, only those count.
+    pub(crate) fn list_owed_signatures(&self) -> Vec<NodeId> {
+        let is_checked = !self.run.is_disabled(Invariant::Participation) && !self.recovery().may_idle();
+        let Some(goal) = self.settle.goal().filter(|_| is_checked) else {
+            return Vec::new();
+        };
+        let above = goal.saturating_sub(u64::from(self.participation.read_height() <= goal));
+        let mut silent = self.nodes.ids_where(|node| {
+            self.chain.power(&self.nodes, node) > 0
+                && self.participation.is_silent_above(node, above)
+                && self.exemptions().of_signature(node).is_none()
+        });
+        if !silent.is_empty() {
+            let settling = self.recovery().settling().unwrap_or_default();
+            silent.retain(|node| settling.get(node) != Some(&Settling::Exempt));
+        }
+        silent
     }
 
     /// Checks that `node` has halted at `height`, its configured halt height: it logged the halt, or exited with code

@@ -68,8 +68,7 @@ impl RecoveryStatus<'_> {
             let is_halt_baseline_off =
                 tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(node);
             // A fault on a seed node ends only when that node has recovered.
-            let is_awaited =
-                !tracked.impact().partitions && self.run.plan().network.discovery.seed_nodes().contains(&node.index());
+            let is_awaited = !tracked.impact().partitions && self.is_seed(*node);
             is_halt_baseline_off && !is_awaited || self.faults.iter().any(by)
         };
         if tracked.impact().partitions {
@@ -101,9 +100,56 @@ impl RecoveryStatus<'_> {
                 !catch_up.has_caught_up(*node)
                     || self.lacks_signature(*node, catch_up.mark())
                     || self.describe_divergence(*node, catch_up.mark()).is_some()
+                    || self.describe_unreadiness(*node).is_some()
             });
         }
         nodes
+    }
+
+    /// Describes why `node` is not back in the network whatever its height is, by its own account; `None` if it is.
+    pub(crate) fn describe_unreadiness(&self, node: NodeId) -> Option<String> {
+        let track = &self.nodes[node];
+        // A seed node closes its connections, and need not leave the block sync.
+        let problem = if self.is_seed(node) || !track.is_responding() {
+            return None;
+        } else if track.polls().last()?.catching_up {
+            "reports that it is syncing"
+        } else if self.has_lost_peers(node) {
+            "has no peers"
+        } else {
+            return None;
+        };
+        Some(format!("{} {problem}", track.name()))
+    }
+
+    /// Whether `node` had peers, and reports none although it can reach one. A count that has always been zero may
+    /// cover only some connections, such as the outbound ones.
+    fn has_lost_peers(&self, node: NodeId) -> bool {
+        let answers = self.nodes[node].answers();
+        if answers.peers() != Some(0) || answers.max_peers() == Some(0) || self.is_under_fault(node) {
+            return false;
+        }
+        for &(from, to) in &self.run.plan().network.links {
+            let peer = NodeId::from_index(if from == node.index() { to } else { from });
+            if [from, to].contains(&node.index())
+                && self.nodes[peer].is_responding()
+                && !self.is_seed(peer)
+                && !self.is_under_fault(peer)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn is_seed(&self, node: NodeId) -> bool {
+        self.run.plan().network.discovery.seed_nodes().contains(&node.index())
+    }
+
+    /// Whether a fault other than an upgrade is active on `node`.
+    fn is_under_fault(&self, node: NodeId) -> bool {
+        let mut faults = self.faults.iter();
+        faults.any(|tracked| tracked.is_declared() && !tracked.impact().upgrades && tracked.applies_to(node))
     }
 
     /// Whether the chain need not make blocks, so that a node has caught up when it has the same tip as the others.
@@ -161,10 +207,8 @@ impl RecoveryStatus<'_> {
     /// Whether `node` is a validator that must still sign a block above `height` to count as recovered. The votes of
     /// a validator that another fault slows down may always be too late for a block.
     fn lacks_signature(&self, node: NodeId, height: u64) -> bool {
-        let slows =
-            |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact().upgrades && tracked.applies_to(node);
         let is_validator = self.chain.power(self.nodes, node) > 0;
-        is_validator && self.participation.is_silent_above(node, height) && !self.faults.iter().any(slows)
+        is_validator && self.participation.is_silent_above(node, height) && !self.is_under_fault(node)
     }
 
     /// If `node` has caught up after a fault but has not signed since, returns the height above which it must sign.
@@ -176,8 +220,8 @@ impl RecoveryStatus<'_> {
         })
     }
 
-    /// Returns a message suffix about the branch, the signatures or the finality that the recovery from
-    /// `fault` needs; empty if it needs none.
+    /// Returns a message suffix about what the recovery from `fault` needs besides the height: the branch, the end of
+    /// a sync, a peer, signatures or finality. Empty if it needs none.
     pub(crate) fn describe_awaited_votes(&self, fault: FaultId) -> String {
         let Some(height) = self.faults[fault].catch_up().map(CatchUp::mark) else {
             return String::new();
@@ -185,6 +229,10 @@ impl RecoveryStatus<'_> {
         let mut silent = self.unrecovered_nodes(fault);
         if let Some(divergence) = silent.iter().find_map(|node| self.describe_divergence(*node, height)) {
             return format!("; {divergence}");
+        }
+        let mut near = silent.iter().filter(|node| self.follows_quorum(**node));
+        if let Some(unreadiness) = near.find_map(|node| self.describe_unreadiness(*node)) {
+            return format!("; {unreadiness}");
         }
         silent.retain(|node| self.awaited_signature(*node).is_some());
         if !silent.is_empty() {
@@ -268,6 +316,8 @@ impl RecoveryStatus<'_> {
                 Settling::Signing(height)
             } else if self.chain.final_height_of(self.nodes, node_id) < goal && !self.may_idle() {
                 Settling::Finalizing(goal)
+            } else if self.describe_unreadiness(node_id).is_some() {
+                Settling::Rejoining
             } else {
                 Settling::Done
             }
@@ -288,6 +338,7 @@ impl RecoveryStatus<'_> {
             Settling::CatchingUp(_) if self.may_idle() => Some(format!("{} to reach the tip", node.describe())),
             Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
             Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name())),
+            Settling::Rejoining => Some(format!("a node to rejoin: {}", self.describe_unreadiness(node_id)?)),
             Settling::Finalizing(goal) => Some(format!(
                 "{} to finalize height {goal} (it is at {})",
                 node.name(),

@@ -30,6 +30,8 @@ pub(crate) enum Settling {
     Signing(u64),
     /// The block at this height must become final on the node.
     Finalizing(u64),
+    /// The node has the blocks, but must stop syncing or find a peer.
+    Rejoining,
     Done,
 }
 
