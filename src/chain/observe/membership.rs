@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use trialnet_model::record::{Query, Record};
 use trialnet_model::series::BuiltinSeries;
 
 use super::{Closed, Config, HEARTBEAT, NodeView, QueryRecorder};
 use crate::rpc::{Leader, Peers, Rpc};
+
+/// The interval at which a node without peers is asked again.
+const PEER_RETRY: Duration = Duration::from_millis(250);
 
 pub(super) struct Membership {
     recorder: QueryRecorder,
@@ -57,6 +60,13 @@ impl Membership {
             let stands_still = last_height.replace(height) == Some(height);
             if stands_still || self.last_round > 0 || self.config.tested.contains(&Query::Round) {
                 self.poll_round().await?;
+            }
+            // A recovery waits for the node's first peer.
+            while self.last_peers.as_ref().is_some_and(|peers| peers.count == 0) && Instant::now() + PEER_RETRY < due {
+                sleep(PEER_RETRY).await;
+                if view.borrow().reachable {
+                    self.poll_peers().await?;
+                }
             }
         }
     }
