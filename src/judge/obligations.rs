@@ -52,6 +52,7 @@ pub(crate) struct Obligations {
     check: CheckId,
     /// Whether the check is evaluated at every poll, so that its evaluations cover intervals.
     is_continuous: bool,
+    is_inapplicable: bool,
     extent: String,
     list: Vec<(Subject, Obligation)>,
 }
@@ -71,11 +72,25 @@ pub(crate) fn whole_network(missing: Vec<DraftFinding>) -> Vec<(Subject, Obligat
     missing.into_iter().map(unchecked).collect()
 }
 
+/// Decides the obligations of all checks. An invariant that no check has listed is unchecked, so that none can be
+/// missing from a verdict.
+pub(crate) fn conclude_all(view: &View, ledger: &Ledger, listed: impl Iterator<Item = Obligations>) -> Vec<Conclusion> {
+    let mut all: Vec<Obligations> = listed.collect();
+    for (invariant, _) in Invariant::VARIANTS {
+        let check = CheckId::Invariant(*invariant);
+        if all.iter().all(|obligations| obligations.check != check) {
+            all.push(Obligations::new(check, Vec::new()));
+        }
+    }
+    all.into_iter().map(|one| one.conclude(view, ledger)).collect()
+}
+
 impl Obligations {
     pub(crate) const fn new(check: CheckId, list: Vec<(Subject, Obligation)>) -> Self {
         Self {
             check,
             is_continuous: false,
+            is_inapplicable: false,
             extent: String::new(),
             list,
         }
@@ -90,9 +105,17 @@ impl Obligations {
         }
     }
 
-    /// Creates the obligations of a check that does not apply to this network.
+    /// Creates the obligations of a check that trialnet cannot make on this network.
     pub(crate) fn waived(check: CheckId, reason: &str) -> Self {
         Self::new(check, vec![(None, Obligation::waived(reason))])
+    }
+
+    /// Creates the obligations of a check that nothing in this network could violate.
+    pub(crate) fn inapplicable(check: CheckId, reason: &str) -> Self {
+        Self {
+            is_inapplicable: true,
+            ..Self::waived(check, reason)
+        }
     }
 
     /// Sets the text that says what the evidence covers.
@@ -118,7 +141,7 @@ impl Obligations {
         if let Some(invariant) = self
             .check
             .invariant()
-            .filter(|invariant| view.run.is_disabled(*invariant))
+            .filter(|invariant| view.run.is_disabled(*invariant) && !self.is_inapplicable)
         {
             let reason = match view.run.plan().network.uncheckable_invariants().contains(&invariant) {
                 true if invariant == Invariant::MaxStall => "only steps make blocks",
@@ -215,6 +238,7 @@ impl Conclusion {
         let Obligations {
             check,
             is_continuous,
+            is_inapplicable,
             extent,
             list,
         } = self.obligations;
@@ -252,6 +276,7 @@ impl Conclusion {
                 CheckId::Invariant(_) | CheckId::Mandatory(_) => None,
             },
             extent,
+            inapplicable: is_inapplicable,
             obligations: obligations.collect(),
             exemptions: exemptions.collect(),
         }

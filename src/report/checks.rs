@@ -14,7 +14,7 @@ const MAX_EXEMPTIONS: usize = 2;
 /// Returns one line for each group of invariants that held on the same nodes and heights, such as
 /// `fork, parent-link: 4 of 4 nodes, heights 1-212`.
 pub(crate) fn held_lines(report: &Report) -> Vec<String> {
-    group_lines(report, ObligationState::Held, |check, held| {
+    group_lines(report.checks.iter(), ObligationState::Held, |check, held| {
         let all = check
             .obligations
             .iter()
@@ -65,12 +65,12 @@ fn describe_exemption(
 }
 
 /// Counts the invariants of all networks of a run that has passed: `13 invariants held, 1 waived`. One that is waived
-/// on any node counts as waived.
+/// on any node counts as waived, and one that does not apply is left out.
 pub(crate) fn count_invariants(report: &Report) -> String {
     let reports = std::iter::once(report).chain(report.networks.values());
     let invariants = reports
         .flat_map(|report| &report.checks)
-        .filter(|check| check.step.is_none());
+        .filter(|check| check.step.is_none() && !check.inapplicable);
     let mut worst: BTreeMap<&str, ObligationState> = BTreeMap::new();
     for check in invariants {
         for obligation in &check.obligations {
@@ -88,9 +88,12 @@ pub(crate) fn count_invariants(report: &Report) -> String {
     }
 }
 
-/// Returns one line for each group of invariants that are in `state` for the same reason.
-pub(crate) fn reason_lines(report: &Report, state: ObligationState) -> Vec<String> {
-    group_lines(report, state, |_, obligation| {
+/// Returns one line for each group of invariants that are in `state` for the same reason. Those that do not apply to
+/// the network come last, and only if `is_full`.
+pub(crate) fn reason_lines(report: &Report, state: ObligationState, is_full: bool) -> Vec<String> {
+    let checks = report.checks.iter().filter(|check| is_full || !check.inapplicable);
+    let checks = checks.sorted_by_key(|check| check.inapplicable);
+    group_lines(checks, state, |_, obligation| {
         Some(match obligation.nodes.as_slice() {
             [] => obligation.reason.clone(),
             nodes => format!("{} ({})", obligation.reason, format_node_names(nodes)),
@@ -98,13 +101,13 @@ pub(crate) fn reason_lines(report: &Report, state: ObligationState) -> Vec<Strin
     })
 }
 
-fn group_lines(
-    report: &Report,
+fn group_lines<'a>(
+    checks: impl Iterator<Item = &'a CheckReport>,
     state: ObligationState,
     describe: impl Fn(&CheckReport, &ObligationReport) -> Option<String>,
 ) -> Vec<String> {
     let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
-    for check in report.checks.iter().filter(|check| check.step.is_none()) {
+    for check in checks.filter(|check| check.step.is_none()) {
         let obligations = check.obligations.iter().filter(|obligation| obligation.state == state);
         for text in obligations.filter_map(|obligation| describe(check, obligation)) {
             match groups.iter_mut().find(|(known, _)| *known == text) {

@@ -325,7 +325,7 @@ impl Summary<'_> {
 
     /// Adds the invariants that are in `state`, with the reasons.
     fn push_reasons(&mut self, label: &str, state: ObligationState) {
-        let lines = checks::reason_lines(self.report, state);
+        let lines = checks::reason_lines(self.report, state, self.layout.lines.is_none());
         let more = lines.len().saturating_sub(MAX_REASONS);
         self.push_list(label, lines.into_iter().take(MAX_REASONS));
         if more > 0 {

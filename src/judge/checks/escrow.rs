@@ -64,7 +64,7 @@ impl Check for Escrow {
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let counterparties = view.run.plan().counterparties();
         if counterparties.is_empty() {
-            return Vec::new();
+            return vec![Obligations::inapplicable(ESCROW, "the network has no IBC connection")];
         }
         let obligations = counterparties.iter().map(|name| (None, self.obligation_of(view, name)));
         let mut totals = Vec::new();

@@ -46,6 +46,41 @@ fn a_pass_lists_what_was_checked_and_waived() {
 }
 
 #[test]
+fn every_invariant_is_in_every_verdict() {
+    let mut disabling = plan(4);
+    disabling.invariants.disabled = Invariant::VARIANTS.iter().map(|(invariant, _)| *invariant).collect();
+    let mut signing = Sim::up(&plan(4));
+    signing.follow_participation(&[0, 1, 2, 3]);
+    let passed = [Sim::up(&plan(1)), Sim::up(&disabling), signing].map(|mut sim| sim.finish());
+    let cut_off = [Sim::begin(&plan(4)), Sim::up(&plan(4))].map(|mut sim| sim.tear_down());
+    for report in passed.iter().chain(&cut_off) {
+        for (invariant, _) in Invariant::VARIANTS {
+            let checks = report.checks.iter().filter(|check| check.name == invariant.as_str());
+            assert_eq!(checks.count(), 1, "{invariant:?}");
+            assert!(!states(report, invariant.as_str()).is_empty(), "{invariant:?}");
+        }
+    }
+    for report in &passed {
+        assert_eq!(report.verdict, Verdict::Passed, "{:#?}", report.checks);
+        let inapplicable = report.checks.iter().filter(|check| check.inapplicable);
+        let names: Vec<_> = inapplicable.map(|check| check.name.as_str()).collect();
+        assert_eq!(names, ["max-finality-stall", "escrow"]);
+    }
+    assert_eq!(states(&passed[0], "participation"), [(Waived, 0)]);
+}
+
+#[test]
+fn an_invariant_that_no_check_lists_is_unchecked() {
+    let judge = Judge::new(&plan(1));
+    let conclusions = crate::obligations::conclude_all(&judge.view, &judge.ledger, std::iter::empty());
+    assert_eq!(conclusions.len(), Invariant::VARIANTS.len());
+    for conclusion in conclusions {
+        let report = conclusion.into_report(&judge.view);
+        assert_eq!(report.obligations[0].state, ObligationState::Unchecked);
+    }
+}
+
+#[test]
 fn the_audit_finds_a_rewritten_history() {
     let mut sim = settled(&plan(4), 10_000);
     sim.wrong_hashes.insert((2, 5), "X".to_owned());

@@ -105,11 +105,11 @@ fn durations_are_rounded_only_from_one_second_on() {
 }
 
 #[test]
-fn finality_stalls_are_listed_only_for_a_chain_that_reports_finality() {
+fn finality_stalls_are_checked_only_on_a_chain_that_reports_finality() {
     for (finalized, limit, expected) in [
         (Some(u64::MAX), Some(Ms::secs(3)), Some(Held)),
         (Some(u64::MAX), None, Some(Waived)),
-        (None, None, None),
+        (None, None, Some(Waived)),
     ] {
         let mut plan = plan(1);
         plan.invariants.max_finality_stall = limit;
