@@ -137,8 +137,7 @@ impl Judge {
     /// Returns the current state of every obligation.
     fn conclude_checks(&self) -> Vec<Conclusion> {
         let all = self.checks.iter().flat_map(|check| check.obligations(&self.view));
-        all.map(|obligations| obligations.conclude(&self.view, &self.ledger))
-            .collect()
+        obligations::conclude_all(&self.view, &self.ledger, all)
     }
 
     /// Returns the state of the nodes, faults and steps.

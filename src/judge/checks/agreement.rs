@@ -161,6 +161,7 @@ impl Check for Agreement {
             Invariant::HashChange,
             Invariant::AppState,
             Invariant::DoubleSign,
+            Invariant::Coverage,
         ];
         let network = &view.run.plan().network;
         let is_alone = view.nodes.chain_nodes().iter().filter(|node| node.started()).count() < 2;

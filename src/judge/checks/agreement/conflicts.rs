@@ -114,6 +114,7 @@ impl Conflicts {
         let Some(header) = header else { return };
         // If the block holds evidence, that has a record of its own.
         record(Invariant::DoubleSign, Evaluation::Fine);
+        record(Invariant::Coverage, Evaluation::Fine);
         // The audit reports a header without a parent, unless it is the first.
         if height < 2 || header.parent.is_empty() || view.run.is_disabled(Invariant::ParentLink) {
             return record(Invariant::ParentLink, Evaluation::Fine);
