@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
-use trialnet_chain::observe::clock::Clock;
 use trialnet_chain::observe::find_frequent_error;
 use trialnet_chain::observe::history::Auditor;
 use trialnet_chain::tasks::join_all;
@@ -12,6 +11,7 @@ use trialnet_judge::Judge;
 use trialnet_model::record::{AuditRequest, Phase, Record};
 use trialnet_model::{Ms, NodeName, StopLimits};
 
+use crate::follow::debts::record_uncommitted;
 use crate::follow::recheck::recheck_commits;
 use crate::network::Network;
 use crate::prepare::validators;
@@ -38,9 +38,10 @@ impl<'a> ClosingAudit<'a> {
     }
 
     /// Reads what the judge needs to compare all nodes. The judge reports the data that is still missing afterwards.
-    pub(crate) async fn run(&self, clock: Clock) {
+    pub(crate) async fn run(&self) {
         self.network.engine.record(Record::Phase(Phase::Auditing));
-        self.audit_blocks(clock).await;
+        record_uncommitted(self.network).await;
+        self.audit_blocks().await;
         self.audit_transactions().await;
         self.network
             .engine
@@ -50,7 +51,7 @@ impl<'a> ClosingAudit<'a> {
 
     /// Reads headers and application states until none is missing, or until `timeouts.settle` has passed without any
     /// progress.
-    async fn audit_blocks(&self, clock: Clock) {
+    async fn audit_blocks(&self) {
         let validators = validators(
             &self.network.plan,
             self.network.chain,
@@ -86,7 +87,7 @@ impl<'a> ClosingAudit<'a> {
                 let auditor = Auditor {
                     rpc: &self.network.rpc[&node],
                     validators: &validators,
-                    clock,
+                    clock: self.network.clock,
                     record: &record,
                 };
                 async move {

@@ -272,11 +272,12 @@ impl RunDriver {
         // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.
         let is_settled = |judge: &Judge| judge.view().is_settled() || judge.is_settle_over();
         engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
+        Box::pin(self.loads.settle_debts(&network)).await;
         usage::measure_data(&network).await;
         Box::pin(crate::ibc::audit_escrows(&network, &environment)).await;
         let _late = timeout(
             (timeouts.settle + timeouts.run).duration(),
-            Box::pin(ClosingAudit::new(&network, &self.loads).run(self.clock)),
+            Box::pin(ClosingAudit::new(&network, &self.loads).run()),
         )
         .await;
         Ok(())

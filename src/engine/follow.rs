@@ -5,11 +5,14 @@
 //!
 //! The network's [`TxTracker`](txs::TxTracker) holds every commit that a node has reported. [`step_txs`] polls all
 //! nodes for the transaction of a `tx` step, and [`load_txs`] polls one node for each sampled transaction of a load. At
-//! the end of a run, [`recheck`] asks the nodes for all of these commits again.
+//! the end of a run, [`debts`] waits for those that are not committed yet, [`recheck`] asks the nodes for their commits
+//! again, and [`results`] asks each node for a sample of the other nodes' commits.
 
 pub(crate) mod blocks;
+pub(crate) mod debts;
 pub(crate) mod load_txs;
 pub(crate) mod participation;
 pub(crate) mod recheck;
+pub(crate) mod results;
 pub(crate) mod step_txs;
 pub(crate) mod txs;

@@ -12,7 +12,6 @@ use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::{Condition, Expect, Invariant, Ms, NodeName};
 
 use crate::environment::Environment;
-use crate::follow::txs::Commit;
 use crate::network::Network;
 
 const POLL_INTERVAL: Ms = Ms(500);
@@ -120,7 +119,7 @@ async fn read_packet(network: &Network, environment: &Environment, id: &str) -> 
     let commits = network.txs.commits_of(&node);
     let commit = commits.into_iter().find(|commit| commit.id == id);
     let transfer = network.plan.transfers().find(|(step, _)| *step == id);
-    let (Some(Commit { hash, .. }), Some((_, transfer))) = (commit, transfer) else {
+    let (Some(hash), Some((_, transfer))) = (commit.map(|commit| commit.result.hash), transfer) else {
         let reason = "the transfer is not committed";
         return Ok((Reading::Missing(reason.to_owned()), reason.to_owned()));
     };

@@ -10,6 +10,7 @@
 
 mod access;
 pub mod backend;
+mod before_stop;
 mod blocks;
 mod closing;
 mod control;

@@ -44,6 +44,7 @@ pub(crate) struct Network {
     pub(crate) faults: Arc<FaultController>,
     pub(crate) logs: Arc<Logs>,
     pub(crate) txs: Arc<TxTracker>,
+    pub(crate) clock: Clock,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
 }
@@ -118,6 +119,7 @@ impl Network {
             rpc,
             logs: Arc::new(logs),
             txs: Arc::default(),
+            clock,
             over,
         })
     }

@@ -66,6 +66,7 @@ use self::twins::expect_twin_exit;
 use self::txs::{Transactions, poll_for_expectation};
 use self::upgrade::Upgrades;
 use crate::backend::KubeNodeDisruption;
+use crate::before_stop::read_before_stop;
 use crate::coordinator::{Coordinator, Stage};
 use crate::dispatcher::bug;
 use crate::environment::Environment;
@@ -309,10 +310,15 @@ impl StepRunner {
         let network = &self.network;
         match &step.action {
             _ if let Some(change) = &step.change => {
+                if let Action::Fault(rollout) = &step.action
+                    && !step.background
+                {
+                    Box::pin(read_before_stop(network, step, rollout.targets.nodes())).await;
+                }
                 Box::pin(self.objects.change_objects(network, step, change)).await?
             }
             Action::Resource(check) => Box::pin(self.objects.check_resource(network, step.index, check)).await?,
-            Action::Fault(fault) => self.inject(fault).await?,
+            Action::Fault(fault) => self.inject(step, fault).await?,
             Action::Start { nodes } => {
                 let expected = format!("the started nodes or services ({}) respond", nodes.join(", "));
                 let failed = |error| StepFailure::infra(InfraCode::StartFailed, expected.clone(), error);
@@ -409,7 +415,7 @@ impl StepRunner {
         }
     }
 
-    async fn inject(&self, fault: &Fault) -> Result<(), StepFailure> {
+    async fn inject(&self, step: &Step, fault: &Fault) -> Result<(), StepFailure> {
         if let Some(proposal) = fault.proposal() {
             return inject_halt(&self.network, fault, proposal).await;
         }
@@ -420,6 +426,10 @@ impl StepRunner {
         let targets = resolve_targets(&self.network, &self.validators, fault)
             .await
             .map_err(|error| failed(error.into()))?;
+        // A background fault must be planned before the next step begins.
+        if fault.impact().terminates_processes && !step.background {
+            Box::pin(read_before_stop(&self.network, step, &targets)).await;
+        }
         self.network
             .faults
             .inject(fault.clone(), targets)

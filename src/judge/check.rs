@@ -23,6 +23,7 @@ impl CheckId {
     pub(crate) const RECOVERY: Self = Self::Mandatory("recovery");
     pub(crate) const RPC: Self = Self::Mandatory("rpc");
     pub(crate) const STEPS: Self = Self::Mandatory("steps");
+    pub(crate) const TRANSACTIONS: Self = Self::Mandatory("transactions");
 
     pub(crate) const fn invariant(self) -> Option<Invariant> {
         match self {

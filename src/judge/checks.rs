@@ -2,6 +2,7 @@
 
 pub(crate) mod agreement;
 mod assertions;
+pub(crate) mod commits;
 mod declared_failures;
 mod escrow;
 mod fatal_lines;
@@ -31,6 +32,7 @@ use crate::expect::Expectations;
 pub(crate) struct Checks {
     pub(crate) agreement: agreement::Agreement,
     others: Vec<Box<dyn Check>>,
+    pub(crate) commits: commits::Commits,
     pub(crate) expectations: Expectations,
     pub(crate) declarations: declared_failures::Declarations,
     pub(crate) recovery: recovery::Recovery,
@@ -61,6 +63,7 @@ impl Checks {
                 Box::new(steps::Steps),
                 Box::new(fatal_lines::FatalLines::default()),
             ],
+            commits: commits::Commits::default(),
             expectations: Expectations::default(),
             declarations: declared_failures::Declarations::default(),
             recovery: recovery::Recovery::default(),
@@ -71,13 +74,20 @@ impl Checks {
     /// Returns the checks in the order of the report.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &(dyn Check + 'static)> {
         let first: [&dyn Check; 1] = [&self.agreement];
-        let last: [&dyn Check; 4] = [&self.recovery, &self.shutdown, &self.expectations, &self.declarations];
+        let last: [&dyn Check; 5] = [
+            &self.commits,
+            &self.recovery,
+            &self.shutdown,
+            &self.expectations,
+            &self.declarations,
+        ];
         first.into_iter().chain(self.others.iter().map(Box::as_ref)).chain(last)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut (dyn Check + 'static)> {
         let first: [&mut dyn Check; 1] = [&mut self.agreement];
-        let last: [&mut dyn Check; 4] = [
+        let last: [&mut dyn Check; 5] = [
+            &mut self.commits,
             &mut self.recovery,
             &mut self.shutdown,
             &mut self.expectations,

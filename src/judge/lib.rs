@@ -33,6 +33,7 @@ mod tests;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::plan::data::SavedHashes;
+use trialnet_model::record::tx::UncommittedTx;
 use trialnet_model::record::{AuditRequest, Record, TimedRecord};
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{Class, Finding};
@@ -40,6 +41,7 @@ use trialnet_model::{Ms, NodeName, Plan};
 
 use crate::checks::Checks;
 use crate::checks::agreement::saved;
+pub use crate::checks::commits::Debt;
 use crate::checks::processes::may_follow_from_halt;
 pub use crate::expect::StepOutcome;
 use crate::explain::to_finding;
@@ -96,7 +98,8 @@ impl Judge {
         if declared_failures::is_undecided(&self.view) {
             return Vec::new();
         }
-        let mut new = self.checks.agreement.conflicts.take_new(&self.view);
+        let mut new = self.checks.agreement.facts.take_new(&self.view);
+        new.retain(|entry| !self.ledger.findings().has_same(&entry.draft));
         new.extend(self.ledger.take_new_findings());
         new.iter().map(|entry| to_finding(&self.view, entry)).collect()
     }
@@ -130,13 +133,20 @@ impl Judge {
     /// Returns all findings so far.
     fn entries(&self) -> Vec<FindingEntry> {
         let mut entries: Vec<_> = self.ledger.findings().entries().cloned().collect();
-        entries.extend(self.checks.agreement.conflicts.findings(&self.view));
+        // A node that has changed a value also conflicts with the others.
+        let conflicts = self.checks.agreement.facts.findings(&self.view).into_iter();
+        entries.extend(conflicts.filter(|entry| !self.ledger.findings().has_same(&entry.draft)));
         entries
     }
 
     /// Returns the current state of every obligation.
     fn conclude_checks(&self) -> Vec<Conclusion> {
-        let all = self.checks.iter().flat_map(|check| check.obligations(&self.view));
+        let mut all = Vec::new();
+        for listed in self.checks.iter().flat_map(|check| check.obligations(&self.view)) {
+            // Which node a conflict is blamed on can change with later reports, so the ledger does not store it.
+            let conflicts = self.checks.agreement.facts.findings_of(&self.view, listed.check());
+            all.push(listed.with_findings(conflicts.iter()));
+        }
         obligations::conclude_all(&self.view, &self.ledger, all)
     }
 
@@ -178,7 +188,7 @@ impl Judge {
             Class::LivenessFailed => stops_at_failure && entry.draft.step.is_none(),
             _ => false,
         };
-        stops_at_failure && self.checks.agreement.conflicts.has_announced()
+        stops_at_failure && self.checks.agreement.facts.has_announced()
             || self.ledger.findings().entries().any(is_final)
     }
 
@@ -197,16 +207,31 @@ impl Judge {
         requests
     }
 
+    /// Returns the data to read from `node` before a step stops it, given the final height `head` that it reports now.
+    #[must_use]
+    pub fn requests_before_stop(&self, node: &str, head: u64) -> Vec<AuditRequest> {
+        match self.view.nodes.id_of(node) {
+            Some(node) => self.checks.agreement.requests_before_stop(&self.view, node, head),
+            None => Vec::new(),
+        }
+    }
+
+    /// Returns whether the chain still owes a commit of `tx`, which the step `id` has sent.
+    #[must_use]
+    pub fn debt(&self, id: &str, tx: &UncommittedTx) -> Debt {
+        self.checks.commits.classify(&self.view, id, tx)
+    }
+
     /// Returns the hashes to save with the network's state, so that a later run can compare its history with them.
     #[must_use]
     pub fn hashes_to_save(&self) -> SavedHashes {
-        saved::select_for_saving(&self.view, &self.checks.agreement.conflicts)
+        saved::select_for_saving(&self.view, &self.checks.agreement.facts)
     }
 
     /// Returns the lowest height after which two nodes have reported different application states, if any.
     #[must_use]
     pub fn first_disputed_state(&self) -> Option<u64> {
-        self.checks.agreement.conflicts.states.conflicts.keys().next().copied()
+        self.checks.agreement.facts.states.conflicts.keys().next().copied()
     }
 
     /// Whether a `never` expectation still waits for a reading from after the last step.
@@ -225,8 +250,7 @@ impl Judge {
     /// Whether the chain has not kept up with a stage of the ramp with this ID, so that the load can end.
     #[must_use]
     pub fn has_found_limit(&self, load: &str) -> bool {
-        let ramp = LoadView::find(&self.view, load).and_then(|load| load.ramp(self.ledger.findings().starvation()));
-        ramp.is_some_and(|ramp| ramp.limit.is_some())
+        LoadView::find(&self.view, load).is_some_and(|load| load.has_found_limit(self.ledger.findings().starvation()))
     }
 
     /// Returns the nodes that trialnet must still stop at the end of the run, to check their shutdown.

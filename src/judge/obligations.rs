@@ -74,8 +74,7 @@ pub(crate) fn whole_network(missing: Vec<DraftFinding>) -> Vec<(Subject, Obligat
 
 /// Decides the obligations of all checks. An invariant that no check has listed is unchecked, so that none can be
 /// missing from a verdict.
-pub(crate) fn conclude_all(view: &View, ledger: &Ledger, listed: impl Iterator<Item = Obligations>) -> Vec<Conclusion> {
-    let mut all: Vec<Obligations> = listed.collect();
+pub(crate) fn conclude_all(view: &View, ledger: &Ledger, mut all: Vec<Obligations>) -> Vec<Conclusion> {
     for (invariant, _) in Invariant::VARIANTS {
         let check = CheckId::Invariant(*invariant);
         if all.iter().all(|obligations| obligations.check != check) {
@@ -116,6 +115,10 @@ impl Obligations {
             is_inapplicable: true,
             ..Self::waived(check, reason)
         }
+    }
+
+    pub(crate) const fn check(&self) -> CheckId {
+        self.check
     }
 
     /// Sets the text that says what the evidence covers.

@@ -69,7 +69,7 @@ impl Judge {
             load,
             upgrades: view.upgrades.reports(&view.run),
             mixed_versions: view.upgrades.mixed_periods(),
-            versions: view.upgrades.current_versions(&view.nodes),
+            versions: self.checks.agreement.current_versions(view),
             timings: timings(view),
             disabled_invariants: view.run.plan().invariants.disabled.iter().copied().collect(),
             networks: BTreeMap::new(),

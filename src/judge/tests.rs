@@ -9,6 +9,7 @@ mod chaos;
 mod conflicts;
 mod cuts;
 mod deadlines;
+mod debts;
 mod decisions;
 mod declared_failures;
 mod disks;
@@ -19,6 +20,7 @@ mod exemptions;
 mod exhaustion;
 mod expectations;
 mod explanations;
+mod facts;
 mod fatal_lines;
 mod fault_lifecycle;
 mod fault_scope;
@@ -61,7 +63,7 @@ use std::collections::BTreeMap;
 use trialnet_model::error::InfraError;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{
-    FaultState, Header, NodeEvent, Phase, Query, Record, RpcFailure, Sample, StepState, TimedRecord,
+    FaultState, Header, NodeEvent, Phase, PrunedAnswer, Query, Record, RpcFailure, Sample, StepState, TimedRecord,
 };
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{Class, Finding, ObligationState, Report, Verdict};
@@ -105,6 +107,8 @@ struct Sim {
     understate_by: Vec<u64>,
     /// The node that reports that it is syncing, if any.
     syncing: Option<usize>,
+    /// The version that each node reports.
+    version: Vec<String>,
     /// Whether the nodes report their application state.
     states: bool,
     /// The finalized height that every node reports, up to its own height.
@@ -331,6 +335,7 @@ impl Sim {
             wrong_hashes: BTreeMap::new(),
             understate_by: vec![0; nodes],
             syncing: None,
+            version: vec!["1".to_owned(); nodes],
             states: true,
             finalized: None,
             highest_finalized: vec![u64::MAX; nodes],
@@ -516,7 +521,7 @@ impl Sim {
                 .map(|finalized| finalized.min(height).min(self.highest_finalized[i])),
             hash,
             catching_up: self.syncing == Some(i),
-            version: "1".to_owned(),
+            version: self.version[i].clone(),
             chain: "c".to_owned(),
         }));
     }

@@ -14,6 +14,7 @@ pub mod oom;
 pub mod process;
 pub mod reading;
 pub mod traffic;
+pub mod tx;
 pub mod workload;
 
 use std::collections::BTreeMap;
@@ -295,14 +296,26 @@ pub enum Record {
         #[serde(flatten)]
         wait: CpuWait,
     },
-    /// The closing audit has found that a node serves its latest data of some kind, but none below a height.
+    /// A node serves its latest data of some kind, but none below a height. The judge decides whether that is pruning.
     Pruned {
-        /// The node that has pruned its data, or never had it.
+        /// The node that has pruned its data, has lost it, or never had it.
         node: NodeName,
         /// The kind of data: headers or application states.
         query: Query,
         /// The lowest height that the node serves.
         below: u64,
+        /// How the node answers for the lower heights.
+        #[serde(default)]
+        answer: PrunedAnswer,
+    },
+    /// A node has answered requests for blocks without them, and has not been found to have pruned them.
+    BlocksAbsent {
+        /// The node that was asked.
+        node: NodeName,
+        /// The heights, in ascending order. A height may have no block on any node.
+        heights: Vec<u64>,
+        /// The node's first answer.
+        detail: String,
     },
     /// What a node shows about itself after the run has failed. It does not affect the verdict.
     Diagnosis {
@@ -569,6 +582,22 @@ pub enum Record {
         /// How many transactions could not be looked up.
         unanswered: u64,
     },
+    /// A node has reported these results of final transactions.
+    TxResults {
+        /// The ID of the `tx` or `load` step that sent the transactions.
+        id: String,
+        /// The node that was asked.
+        node: NodeName,
+        /// The results.
+        results: Vec<tx::TxResult>,
+    },
+    /// The closing audit has found these tracked transactions in no final block, although a node has accepted them.
+    Uncommitted {
+        /// The ID of the `tx` or `load` step that sent the transactions.
+        id: String,
+        /// The transactions, oldest first.
+        txs: Vec<tx::UncommittedTx>,
+    },
     /// Carries only a timestamp, so that the judge notices an expired deadline when no other record arrives.
     Tick,
     /// An infrastructure error. The judge turns it into a finding of class *infrastructure*.
@@ -625,6 +654,7 @@ impl Record {
             | Self::Observer { .. }
             | Self::Log { .. }
             | Self::Pruned { .. }
+            | Self::BlocksAbsent { .. }
             | Self::Diagnosis { .. }
             | Self::Test { .. }
             | Self::Attempt { .. }
@@ -649,6 +679,8 @@ impl Record {
             | Self::Followed { .. }
             | Self::Committed { .. }
             | Self::CommitsRechecked { .. }
+            | Self::TxResults { .. }
+            | Self::Uncommitted { .. }
             | Self::Tick
             | Self::InfraError(_)
             | Self::Interrupted { .. }
@@ -668,6 +700,19 @@ pub struct CpuWait {
     pub used: Ms,
     /// The CPU time that all threads had received from the component's start until the period.
     pub used_before: Ms,
+}
+
+/// How a node answers for the heights below those that it serves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PrunedAnswer {
+    /// The node says that it has pruned them, in its status or in its answer.
+    Declared,
+    /// The node answers that it does not have them.
+    #[default]
+    NotFound,
+    /// The node answers with this error of its own, as it would if its data were damaged.
+    Error(String),
 }
 
 /// The total balances that a node reports.
@@ -1040,7 +1085,7 @@ pub enum TxEvent {
     },
 }
 
-/// The data that the closing audit still needs from one node.
+/// The data that the judge still needs from one node, for the closing audit or before a step stops the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditRequest {
     /// The node to read.

@@ -440,7 +440,9 @@ async fn a_transaction_that_fails_in_its_block_is_reported_without_an_expectatio
         let steps = vec![("", progress(1)), ("tx", Action::Tx(tx)), ("", progress(5))];
         let ended = run_with(plan(steps), Tamper::None, move |memory, _, event| {
             if fails && matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
-                memory.add_defect("validator-1", NodeDefect::FailsTxs);
+                for index in 0..4 {
+                    memory.add_defect(&format!("validator-{index}"), NodeDefect::FailsTxs);
+                }
             }
         })
         .await;

@@ -1,14 +1,15 @@
 //! Reads a node's past blocks and application states, and recognizes the heights that it has pruned or that have no
 //! block.
 //!
-//! Every chain has its own words for data that a node lacks, so only the set of heights that the node serves counts.
+//! Every chain has its own words for data that a node lacks, so the search goes by the set of heights that the node
+//! serves. The judge decides whether the absent ones were pruned or lost.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use tokio::time::Instant;
 use trialnet_model::NodeName;
-use trialnet_model::record::{AuditRequest, Header, Query, Record, RpcFailure};
+use trialnet_model::record::{AuditRequest, Header, PrunedAnswer, Query, Record, RpcFailure};
 
 use crate::observe::clock::Clock;
 use crate::rpc::{BatchSize, BlockTxs, MAX_BODY, MAX_HEADERS, METHOD_NOT_FOUND, Rpc, RpcError};
@@ -38,11 +39,29 @@ pub fn is_absence(error: &RpcError) -> bool {
 
 /// Returns whether a node has the header or the application state at `height`; `None` if it does not answer.
 pub async fn serves(rpc: &Rpc, query: Query, height: u64) -> Option<bool> {
-    let response = match query {
+    let response = request(rpc, query, height).await;
+    response.map_or_else(|error| is_absence(&error).then_some(false), Some)
+}
+
+/// Requests the header or the application state at `height`, and returns whether the response has it.
+async fn request(rpc: &Rpc, query: Query, height: u64) -> Result<bool, RpcError> {
+    match query {
         Query::AppState => rpc.app_state(height).await.map(|hash| hash.is_some()),
         _ => rpc.headers(height, height).await.map(|headers| !headers.is_empty()),
-    };
-    response.map_or_else(|error| is_absence(&error).then_some(false), Some)
+    }
+}
+
+/// Returns how a node answers for the heights below `boundary`, which it does not serve.
+async fn read_pruned_answer(rpc: &Rpc, query: Query, boundary: u64) -> PrunedAnswer {
+    if rpc.status().await.is_ok_and(|status| status.earliest >= boundary) {
+        return PrunedAnswer::Declared;
+    }
+    match request(rpc, query, boundary - 1).await {
+        Err(error) if error.to_string().to_lowercase().contains("prun") => PrunedAnswer::Declared,
+        // The clients give the code 0 to a response without the block.
+        Ok(_) | Err(RpcError::Refused { code: 0 | 400..500, .. }) => PrunedAnswer::NotFound,
+        Err(error) => PrunedAnswer::Error(error.to_string()),
+    }
 }
 
 /// Returns the highest of the last few `heights` that a node serves. The last blocks may not be executed yet.
@@ -149,7 +168,7 @@ pub(crate) async fn read_double_signs(
     Ok(records.collect())
 }
 
-/// Reads the data that the closing audit needs from one node.
+/// Reads the data that the judge needs from one node.
 pub struct Auditor<'a> {
     /// The node's client.
     pub rpc: &'a Rpc,
@@ -162,8 +181,8 @@ pub struct Auditor<'a> {
 }
 
 impl Auditor<'_> {
-    /// Reads and records the requested heights, one batch at a time. Also records the heights that the node has pruned,
-    /// and the first error for any other height.
+    /// Reads and records the requested heights, one batch at a time. Also records the oldest heights if the node lacks
+    /// them, any other blocks that it lacks, and the first error for one of those.
     pub async fn read(&self, request: &AuditRequest) {
         let (node, query) = (&request.node, request.query);
         let mut remaining = request.heights.as_slice();
@@ -171,6 +190,7 @@ impl Auditor<'_> {
         let (mut failures, mut absences) = (0, 0);
         let mut may_be_pruned = true;
         let mut first_error = None;
+        let mut absent = Vec::new();
         while let Some(&height) = remaining.first()
             && failures < MAX_FAILURES
             && absences < MAX_ABSENT
@@ -199,6 +219,7 @@ impl Auditor<'_> {
                     {
                         done = below - 1;
                     } else {
+                        absent.push(height);
                         first_error.get_or_insert(error);
                     }
                 }
@@ -209,17 +230,32 @@ impl Auditor<'_> {
             }
             remaining = &remaining[remaining.partition_point(|next| *next <= done)..];
         }
-        if let Some(error) = first_error {
-            let (node, detail) = (node.clone(), error.to_string());
-            (self.record)(Record::InvalidResponse { node, query, detail });
+        let Some(error) = first_error else { return };
+        if query == Query::Headers && !absent.is_empty() {
+            (self.record)(Record::BlocksAbsent {
+                node: node.clone(),
+                heights: absent,
+                detail: error.to_string(),
+            });
         }
+        (self.record)(Record::InvalidResponse {
+            node: node.clone(),
+            query,
+            detail: error.to_string(),
+        });
     }
 
     /// If the node has pruned the oldest heights, records and returns the lowest one that it serves.
     async fn record_pruning(&self, request: &AuditRequest) -> Option<u64> {
         let (node, query) = (request.node.clone(), request.query);
         let below = find_pruning_boundary(self.rpc, query, request.first).await?;
-        (self.record)(Record::Pruned { node, query, below });
+        let answer = read_pruned_answer(self.rpc, query, below).await;
+        (self.record)(Record::Pruned {
+            node,
+            query,
+            below,
+            answer,
+        });
         Some(below)
     }
 
@@ -277,6 +313,7 @@ impl Auditor<'_> {
             node: node.clone(),
             query: Query::AppState,
             below: latest.height,
+            answer: PrunedAnswer::Declared,
         });
         (self.record)(Record::AppState {
             node,

@@ -43,6 +43,12 @@ impl RpcError {
         }
     }
 
+    /// Returns whether the node itself has given this answer.
+    #[must_use]
+    pub fn is_answer(&self) -> bool {
+        self.to_failure().0 == RpcFailure::InvalidResponse
+    }
+
     /// Returns the error that says that the chain's RPC protocol does not support `request`.
     #[must_use]
     pub fn unsupported(request: &str) -> Self {

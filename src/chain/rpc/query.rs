@@ -135,6 +135,14 @@ impl QueryClient {
         self.connection.send_with(&send.query.request, &variables, decode).await
     }
 
+    /// Returns the result of the transaction with the hash `id`, whether or not its block is final.
+    async fn look_up_tx(&self, id: &str) -> Result<Option<Committed>, RpcError> {
+        match &self.queries.tx {
+            Some(tx) => self.find_tx(tx, id).await,
+            None => self.builtin("tx")?.tx(&normalize_hash(id)).await,
+        }
+    }
+
     /// Queries the transaction with the hash `id`.
     async fn find_tx(&self, tx: &TxQuery, id: &str) -> Result<Option<Committed>, RpcError> {
         let decode = |found: &Value| {
@@ -418,17 +426,20 @@ impl NodeClient for QueryClient {
 
     fn tx<'a>(&'a self, id: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
-            let found = match &self.queries.tx {
-                Some(tx) => self.find_tx(tx, id).await?,
-                None => self.builtin("tx")?.tx(&normalize_hash(id)).await?,
+            let Some(tx) = self.look_up_tx(id).await? else {
+                return Ok(None);
             };
-            if let Some(tx) = &found
-                && let Some(finalized) = self.query_finalized(tx.height + tx.confirmations).await?
-                && finalized < tx.height
-            {
+            let Some(finalized) = self.query_finalized(tx.height + tx.confirmations).await? else {
+                return Ok(Some(tx));
+            };
+            if finalized < tx.height {
                 return Err(RpcError::NotFinal(tx.height));
             }
-            Ok(found)
+            // The first answer may name a block that was replaced before its height became final.
+            match self.look_up_tx(id).await? {
+                Some(tx) if finalized < tx.height => Err(RpcError::NotFinal(tx.height)),
+                found => Ok(found),
+            }
         })
     }
 }

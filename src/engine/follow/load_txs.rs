@@ -2,7 +2,7 @@
 //! succeed, become final, and stay committed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::future::join;
@@ -10,13 +10,15 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Queries;
+use trialnet_chain::rpc::RpcError;
 use trialnet_judge::Judge;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{FINALITY_BLOCKS, SAMPLE_RATE};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms, NodeName, Plan};
 
-use super::txs::Commit;
+use super::debts::accepted_now;
+use super::results::record_load_commit;
 use crate::network::Network;
 use crate::tx_results::{POLL_INTERVAL, is_final, record_tx_failure};
 
@@ -49,6 +51,8 @@ pub(crate) struct LoadSample {
     first_inclusion: CancellationToken,
     /// The number of tracked transactions that have failed in a block since the last one that succeeded.
     failures: Arc<AtomicU32>,
+    /// When the newest tracked transaction that has succeeded was accepted, in milliseconds since the start of the run.
+    last_committed: Arc<AtomicU64>,
 }
 
 impl LoadSample {
@@ -72,7 +76,13 @@ impl LoadSample {
             first_commit: CancellationToken::new(),
             first_inclusion,
             failures: Arc::default(),
+            last_committed: Arc::default(),
         }
+    }
+
+    /// Whether a tracked transaction has succeeded that was accepted after the time `since`.
+    pub(crate) fn has_commit_after(&self, since: Ms) -> bool {
+        self.last_committed.load(Ordering::Relaxed) > since.0
     }
 
     /// Waits until one of the load's transactions is seen committed, or none is looked for any more.
@@ -112,15 +122,17 @@ impl LoadSample {
             0
         };
         let timeout = TRACK_TIMEOUT + Ms(blocks * network.plan.network.block_time.0);
+        let debt = accepted_now(network, node, hash).await;
         // The highest block that is known not to include the transaction.
-        let mut excluded = network.quorum_height().await;
+        let mut excluded = debt.height;
         let mut has_result = false;
         // A load may be sent into a halt of any length.
         while begun.elapsed() < timeout.duration() || counted && !self.first_commit.is_cancelled() {
             let response = self.lookups[node].run(async { network.rpc[node].tx(hash).await }).await;
             // Tracking is impossible on a node without a transaction index.
-            if response.is_ok() && !counted {
+            if matches!(response, Ok(_) | Err(RpcError::NotFinal(_))) && !counted {
                 counted = true;
+                network.txs.add_uncommitted(&id, debt.clone());
                 network.engine.record(Record::Followed { id: id.clone() });
             }
             if let Ok(Some(tx)) = &response
@@ -136,12 +148,12 @@ impl LoadSample {
             if let Ok(Some(tx)) = response
                 && is_final(network, &tx)
             {
+                record_load_commit(network, node, &id, hash, &tx);
                 // A transaction that failed in execution does not count.
                 if tx.code == 0 {
                     let after = Ms::from(begun.elapsed());
-                    network.engine.record(Record::Committed { id: id.clone(), after });
-                    let (hash, height) = (hash.to_owned(), tx.height);
-                    network.txs.add_load_commit(node, Commit { id, hash, height });
+                    network.engine.record(Record::Committed { id, after });
+                    self.last_committed.fetch_max(debt.accepted.0, Ordering::Relaxed);
                     self.first_commit.cancel();
                     self.failures.store(0, Ordering::Relaxed);
                     return;

@@ -12,14 +12,17 @@ use trialnet_chain::rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_chain::tasks::join_all;
 use trialnet_judge::Judge;
 use trialnet_model::NodeName;
+use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Query, Record};
 
+use super::results::{is_listed, record_results, record_sampled_results, to_result};
 use super::txs::Commit;
 use crate::network::Network;
 use crate::probe::poll_until;
 use crate::tx_results::{LOOKUP_TIMEOUT, digest, read_final_height};
 
-/// Looks up every commit that `node` has reported, unless the node has exited. Records the results of each step.
+/// Looks up every commit that `node` has reported and a sample of the others, unless the node has exited. Records the
+/// results of each step.
 pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
     let name = node.clone();
     if network.engine.query(move |judge| judge.view().has_exited(&name)).await {
@@ -34,6 +37,9 @@ pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
             pruned: recheck.pruned,
             unanswered: recheck.unanswered,
         });
+    }
+    if network.clients_without_twins().any(|(name, _)| name == node) {
+        record_sampled_results(network, node).await;
     }
 }
 
@@ -52,19 +58,27 @@ async fn look_up_commits(network: &Network, node: &NodeName) -> BTreeMap<String,
     let rpc = &network.rpc[node];
     let mut commits = network.txs.commits_of(node);
     // Newest first, so that an index that expires meanwhile still lacks only the oldest transactions.
-    commits.sort_by_key(|commit| Reverse(commit.height));
+    commits.sort_by_key(|commit| Reverse(commit.result.height));
     let mut results: BTreeMap<String, Recheck> = BTreeMap::new();
     let mut missing = Vec::new();
     let mut oldest_indexed = u64::MAX;
     let mut is_answering = true;
-    for Commit { id, hash, height } in commits {
+    let mut confirmed = Vec::new();
+    for Commit {
+        id,
+        result: TxResult { hash, height, .. },
+    } in commits
+    {
         let result = results.entry(id.clone()).or_default();
         let lookup = is_answering.then(|| poll_until(LOOKUP_TIMEOUT, || rpc.tx(&hash)));
         match OptionFuture::from(lookup).await {
             Some(Ok(Some(tx))) if tx.height == height => {
                 result.confirmed += 1;
                 oldest_indexed = height;
+                let result = to_result(&hash, &tx);
+                confirmed.push(Commit { id, result });
             }
+            Some(Ok(Some(_))) if is_listed(rpc, &hash, height).await => result.confirmed += 1,
             Some(Ok(Some(_))) => result.lost.push((hash, height)),
             Some(Ok(None)) => missing.push((id, hash, height)),
             Some(Err(_)) | None => {
@@ -73,6 +87,7 @@ async fn look_up_commits(network: &Network, node: &NodeName) -> BTreeMap<String,
             }
         }
     }
+    record_results(network, node, confirmed);
     let mut missing_txs = MissingTxs::new(network, node);
     missing_txs.oldest_indexed = oldest_indexed;
     for (id, hash, height) in missing {

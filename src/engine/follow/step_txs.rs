@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use trialnet_chain::Queries;
 use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure, TxEvent};
 use trialnet_model::{Ms, NodeName};
 
+use super::debts::accepted_now;
 use super::recheck::MissingTxs;
+use super::results::is_listed;
 use crate::network::Network;
-use crate::tx_results::{LOOKUP_TIMEOUT, POLL_INTERVAL, is_final, record_tx_failure};
+use crate::tx_results::{LOOKUP_TIMEOUT, POLL_INTERVAL, commits_on_send, is_final, record_tx_failure};
 
 /// The interval for checking that a node still reports a committed transaction, which it could lose in a crash, and
 /// for asking whether it has finalized one.
@@ -33,7 +36,12 @@ pub(crate) fn record_tx(network: &Network, id: &str, event: TxEvent) {
 }
 
 /// Records that `node` has accepted the transaction of the step `id`, and starts polling every node for its commit.
-pub(crate) fn start_tracking(network: &Arc<Network>, id: &str, node: NodeName, hash: &str) {
+pub(crate) async fn start_tracking(network: &Arc<Network>, id: &str, node: NodeName, hash: &str) {
+    if network.plan.network.queries().is_none_or(Queries::can_find_tx) && !commits_on_send(network) {
+        network
+            .txs
+            .add_uncommitted(id, accepted_now(network, &node, hash).await);
+    }
     let accepted = TxEvent::Accepted {
         node,
         hash: hash.to_owned(),
@@ -114,13 +122,15 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
             record_lookup(error);
         }
         match found {
-            Ok(Some(tx @ Committed { height, code, .. })) if committed.is_none() && is_final(&network, &tx) => {
-                committed = Some(height);
+            Ok(Some(tx @ Committed { height, code, .. }))
+                if is_final(&network, &tx) && is_new_result(&rpc, &hash, committed, &tx).await =>
+            {
+                committed = Some((height, code));
                 record_tx_failure(&network, &id, &tx);
                 record_tx(&network, &id, TxEvent::Committed { node, height, code });
             }
             // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
-            Ok(None) if let Some(height) = committed => {
+            Ok(None) if let Some((height, _)) = committed => {
                 let mut missing = MissingTxs::new(&network, &node);
                 missing.has_kept_running = found_by == read_process_start().await;
                 match missing.is_lost(&hash, height).await {
@@ -138,6 +148,15 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
         let is_imminent = committed.is_none() && !network.plan.network.reports_finalized();
         let wait = if is_imminent { POLL_INTERVAL } else { RECHECK_INTERVAL };
         tokio::time::sleep(wait.duration()).await;
+    }
+}
+
+/// Whether `tx` is not the height and the code that the node has `reported` before, nor a second inclusion.
+async fn is_new_result(rpc: &Rpc, hash: &str, reported: Option<(u64, u64)>, tx: &Committed) -> bool {
+    match reported {
+        None => true,
+        Some((height, code)) if height == tx.height => code != tx.code,
+        Some((height, _)) => !is_listed(rpc, hash, height).await,
     }
 }
 

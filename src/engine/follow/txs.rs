@@ -6,7 +6,13 @@ use std::sync::atomic::AtomicU64;
 
 use trialnet_model::NodeName;
 use trialnet_model::record::TxEvent;
+use trialnet_model::record::tx::{TxResult, UncommittedTx};
 use trialnet_model::sync::lock;
+
+/// The most commits of loads that are kept for one node. At this number, every second one is dropped.
+const MAX_LOAD_COMMITS: usize = 20_000;
+/// The most uncommitted transactions that are kept for one step. At this number, the oldest is dropped.
+const MAX_UNCOMMITTED: usize = 2000;
 
 /// The tracked transactions of a network.
 #[derive(Debug, Default)]
@@ -15,24 +21,25 @@ pub(crate) struct TxTracker {
     step_txs: Mutex<BTreeMap<String, SentTx>>,
     /// The commits of the loads' sampled transactions, by the node that has reported them.
     load_commits: Mutex<BTreeMap<NodeName, Vec<Commit>>>,
+    /// The accepted transactions that no node has reported as final, by step ID and in order of acceptance.
+    uncommitted: Mutex<BTreeMap<String, Vec<UncommittedTx>>>,
     /// The height up to which the nodes' transaction indexes have been shown to have expired.
     pub(super) expired_index: AtomicU64,
 }
 
-/// A transaction that a node has reported as committed.
+/// A transaction that a node has reported as final.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Commit {
     /// The ID of the step that sent the transaction.
     pub(crate) id: String,
-    pub(crate) hash: String,
-    pub(crate) height: u64,
+    pub(crate) result: TxResult,
 }
 
 #[derive(Debug, Default)]
 struct SentTx {
     hash: String,
-    /// The height of the transaction's block on each node that has it.
-    heights: BTreeMap<NodeName, u64>,
+    /// The height of the transaction's block and its result code, on each node that has it.
+    results: BTreeMap<NodeName, (u64, u64)>,
 }
 
 impl TxTracker {
@@ -41,37 +48,79 @@ impl TxTracker {
         let mut txs = lock(&self.step_txs);
         match (event, txs.get_mut(id)) {
             (TxEvent::Accepted { hash, .. }, _) => txs.entry(id.to_owned()).or_default().hash.clone_from(hash),
-            (TxEvent::Committed { node, height, .. }, Some(tx)) => {
-                tx.heights.insert(node.clone(), *height);
+            (TxEvent::Committed { node, height, code }, Some(tx)) => {
+                tx.results.insert(node.clone(), (*height, *code));
+                self.remove_uncommitted(id, &tx.hash);
             }
             (TxEvent::Lost { node }, Some(tx)) => {
-                tx.heights.remove(node);
+                tx.results.remove(node);
             }
             _ => {}
         }
     }
 
-    /// Notes that `node` has reported a transaction of a load as committed.
+    /// Notes that a node has accepted a transaction of the step `id`, which is now owed a commit.
+    pub(super) fn add_uncommitted(&self, id: &str, tx: UncommittedTx) {
+        let mut uncommitted = lock(&self.uncommitted);
+        let txs = uncommitted.entry(id.to_owned()).or_default();
+        if txs.len() >= MAX_UNCOMMITTED {
+            txs.remove(0);
+        }
+        txs.push(tx);
+    }
+
+    pub(super) fn remove_uncommitted(&self, id: &str, hash: &str) {
+        if let Some(txs) = lock(&self.uncommitted).get_mut(id) {
+            txs.retain(|tx| tx.hash != hash);
+        }
+    }
+
+    /// Returns the accepted transactions that no node has reported as final, by step ID.
+    pub(crate) fn uncommitted(&self) -> BTreeMap<String, Vec<UncommittedTx>> {
+        lock(&self.uncommitted).clone()
+    }
+
+    /// Notes that `node` has reported a transaction of a load as final.
     pub(super) fn add_load_commit(&self, node: &NodeName, commit: Commit) {
-        lock(&self.load_commits).entry(node.clone()).or_default().push(commit);
+        self.remove_uncommitted(&commit.id, &commit.result.hash);
+        let mut load_commits = lock(&self.load_commits);
+        let commits = load_commits.entry(node.clone()).or_default();
+        if commits.len() >= MAX_LOAD_COMMITS {
+            *commits = commits.drain(..).step_by(2).collect();
+        }
+        commits.push(commit);
+    }
+
+    /// Whether `id` names a `tx` step, as opposed to a load.
+    pub(super) fn is_step_tx(&self, id: &str) -> bool {
+        lock(&self.step_txs).contains_key(id)
     }
 
     /// Returns whether a node has accepted the transaction of a `tx` step whose result no node has reported yet.
     pub(crate) fn has_pending(&self) -> bool {
-        lock(&self.step_txs).values().any(|tx| tx.heights.is_empty())
+        lock(&self.step_txs).values().any(|tx| tx.results.is_empty())
     }
 
     /// Returns the commits that `node` has reported.
     pub(crate) fn commits_of(&self, node: &str) -> Vec<Commit> {
-        let commit = |(id, tx): (&String, &SentTx)| {
-            Some(Commit {
-                id: id.clone(),
-                hash: tx.hash.clone(),
-                height: *tx.heights.get(node)?,
-            })
-        };
-        let mut commits: Vec<_> = lock(&self.step_txs).iter().filter_map(commit).collect();
+        let mut commits = Vec::new();
+        for (id, tx) in lock(&self.step_txs).iter() {
+            if let Some(&(height, code)) = tx.results.get(node) {
+                let hash = tx.hash.clone();
+                commits.push(Commit {
+                    id: id.clone(),
+                    result: TxResult { hash, height, code },
+                });
+            }
+        }
         commits.extend(lock(&self.load_commits).get(node).into_iter().flatten().cloned());
+        commits
+    }
+
+    /// Returns the commits of loads that any node has reported, in order of height.
+    pub(super) fn all_load_commits(&self) -> Vec<Commit> {
+        let mut commits: Vec<Commit> = lock(&self.load_commits).values().flatten().cloned().collect();
+        commits.sort_by_key(|commit| commit.result.height);
         commits
     }
 }
@@ -99,7 +148,13 @@ mod tests {
         assert!(!txs.has_pending());
         assert_eq!(txs.commits_of("validator-0"), []);
         let (id, hash) = ("t".to_owned(), "AB".to_owned());
-        assert_eq!(txs.commits_of(&node()), [Commit { id, hash, height }]);
+        assert_eq!(
+            txs.commits_of(&node()),
+            [Commit {
+                id,
+                result: TxResult { hash, height, code }
+            }]
+        );
 
         txs.update("t", &TxEvent::Lost { node: node() });
         assert_eq!(txs.commits_of(&node()), []);

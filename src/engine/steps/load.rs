@@ -5,6 +5,7 @@
 //! node, so a node that does not respond delays only its own share.
 
 mod blocks;
+mod follow_up;
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -21,7 +22,9 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Load, LoadStage, Ms};
 
 use self::blocks::{Uncommitted, start_counting_commits};
+use self::follow_up::StartedLoad;
 use super::workload::CheckedLoad;
+use crate::follow::debts::wait_for_commits;
 use crate::follow::load_txs::LoadSample;
 use crate::inputs::send_generated_load;
 use crate::network::Network;
@@ -48,14 +51,14 @@ struct Generator<'a> {
     ended: CancellationToken,
     counts: Mutex<LoadCounts>,
     uncommitted: Arc<Uncommitted>,
-    sample: LoadSample,
+    started: Arc<StartedLoad>,
 }
 
 /// Sends the loads of a network.
 #[derive(Default)]
 pub(crate) struct Loads {
-    /// The commit-polling state of each load that has started.
-    samples: Mutex<Vec<LoadSample>>,
+    /// The plain loads that have started.
+    plain: Mutex<Vec<Arc<StartedLoad>>>,
     /// The checked loads that have started and are not audited yet.
     checked: Mutex<Vec<Arc<CheckedLoad>>>,
     /// Cancelled by [`Self::end_all`].
@@ -83,6 +86,7 @@ impl Loads {
             return;
         };
         let uncommitted = start_counting_commits(network, &load.id).await;
+        let sample = LoadSample::new(&network.plan, load, uncommitted.first_inclusion.clone());
         let generator = Generator {
             network,
             steps_done: &self.steps_done,
@@ -92,10 +96,10 @@ impl Loads {
             end: OnceLock::new(),
             ended: CancellationToken::new(),
             counts: Mutex::default(),
-            sample: LoadSample::new(&network.plan, load, uncommitted.first_inclusion.clone()),
+            started: Arc::new(StartedLoad::new(network, load, sample)),
             uncommitted,
         };
-        lock(&self.samples).push(generator.sample.clone());
+        lock(&self.plain).push(Arc::clone(&generator.started));
         let record_periodically = async {
             while network.over.run_until_cancelled(sleep(RECORD_INTERVAL)).await.is_some() {
                 generator.record_counts();
@@ -120,13 +124,22 @@ impl Loads {
 
     /// Waits up to `timeout` until each load has seen one of its transactions committed, or has stopped looking.
     pub(crate) async fn wait_for_first_commits(&self, timeout: Ms) {
-        let loads = lock(&self.samples).clone();
+        let loads = lock(&self.plain).clone();
         let known = async {
-            for sample in loads {
-                sample.wait_for_first_commit().await;
+            for load in loads {
+                load.sample.wait_for_first_commit().await;
             }
         };
         let _known = tokio::time::timeout(timeout.duration(), known).await;
+    }
+
+    /// Waits until the judge can decide each tracked transaction of the steps and loads. Call this once the network has
+    /// recovered.
+    pub(crate) async fn settle_debts(&self, network: &Network) {
+        wait_for_commits(network).await;
+        let loads = lock(&self.plain).clone();
+        join_all(loads.iter().map(|load| load.follow_up())).await;
+        wait_for_commits(network).await;
     }
 }
 
@@ -189,7 +202,6 @@ impl Generator<'_> {
         let target = sender as usize % load.nodes.len();
         let rpc = &network.rpc[&load.nodes[target]];
         let own_turns = || (sender..).step_by(SENDERS as usize);
-        let mut numbers = own_turns();
         for stage in load.stages() {
             let size = ((stage.rate / MAX_UNBATCHED_RATE).ceil() as usize).clamp(1, MAX_BATCH);
             for offset in own_turns().map_while(|batch| due_offset(stage, batch * size as u64)) {
@@ -199,7 +211,7 @@ impl Generator<'_> {
                 if due.elapsed() > MAX_DELAY {
                     continue;
                 }
-                let numbers: Vec<_> = numbers.by_ref().take(size).collect();
+                let numbers = self.started.take_numbers(sender, size);
                 lock(&self.counts).sent += size as u64;
                 let _in_flight = self.uncommitted.begin_request(sender).await;
                 for result in self.transactions.send_load(&network.plan, load, rpc, &numbers).await {
@@ -222,7 +234,7 @@ impl Generator<'_> {
             Ok(hash) => {
                 counts.accepted += 1;
                 self.uncommitted.insert(&hash, due);
-                self.sample.track_if_sampled(self.network, target, hash, due);
+                self.started.sample.track_if_sampled(self.network, target, hash, due);
             }
             Err(error) => {
                 let (cause, reason) = error.to_failure();

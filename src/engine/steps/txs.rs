@@ -78,7 +78,7 @@ impl Transactions {
         if let TxBody::Power { validator, power } = &tx.body {
             self.validators.set_pending_power(validator, *power);
         }
-        start_tracking(network, &tx.id, node, &hash);
+        start_tracking(network, &tx.id, node, &hash).await;
         Ok(())
     }
 

@@ -1,23 +1,29 @@
 //! `fork`, `parent-link`, `hash-change`, `app-state` and `double-sign`: the invariants about final blocks.
 //!
-//! `conflicts` compares the hashes that the nodes report. `audit` decides whether they have reported enough of them.
+//! This module decides which readings are final, and passes those to the ledger of `facts`, which compares them.
+//! `audit` decides whether the nodes have reported enough of them.
 
 mod audit;
 mod conflicts;
+mod facts;
+mod history;
 pub(crate) mod saved;
 mod skipped;
 pub(crate) mod table;
+mod versions;
 
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::{AuditRequest, Header, Phase, Query, Record};
+use trialnet_model::record::tx::TxResult;
+use trialnet_model::record::{AuditRequest, Header, NodeEvent, Phase, Query, Record, TxEvent};
 use trialnet_model::verdict::Coverage;
-use trialnet_model::{Invariant, Ms};
+use trialnet_model::{Invariant, Ms, NodeName};
 
 use crate::check::{Check, CheckId};
 use crate::checks::agreement::audit::{Audit, first_height};
-use crate::checks::agreement::conflicts::Conflicts;
+use crate::checks::agreement::facts::{Fact, Facts};
+use crate::checks::agreement::versions::Versions;
 use crate::declared_failures::DeclaredFailure;
 use crate::findings::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
@@ -31,7 +37,8 @@ const MAX_PENDING: usize = 10_000;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Agreement {
-    pub(crate) conflicts: Conflicts,
+    pub(crate) facts: Facts,
+    versions: Versions,
     audit: Audit,
     /// By node: the last reported header of each height that is not final yet.
     pending_headers: BTreeMap<NodeId, BTreeMap<u64, Header>>,
@@ -48,110 +55,37 @@ impl Check for Agreement {
             self.diverged.clear();
             self.audit.begin(view);
         }
-        if let (Some(Change::DoubleSign(node, evidence)), Record::DoubleSign { signed_height, .. }) =
-            (&view.change, record)
-        {
-            // An unknown key may belong to any node.
-            let suspects = view.nodes.ids_where(|node_id| node.is_none_or(|node| node == node_id));
-            let exempt = suspects
-                .iter()
-                .find_map(|node_id| Some((*node_id, view.exemptions().of_double_sign(*node_id)?)));
-            let check = CheckId::Invariant(Invariant::DoubleSign);
-            if let Some((node_id, exemption)) = exempt {
-                ledger.record(view, check, Some(node_id), Evaluation::Exempt(exemption));
-            } else {
-                let expected = "no double sign, as no step duplicates the validator's key or resets its signing state";
-                let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.run.now(), expected, evidence);
-                ledger.report(view, check, draft.on_node(*node).at_height(*signed_height));
-            }
-        }
-        let Some(node_id) = view.nodes.observed_node(record) else {
+        check_double_sign(view, record, ledger);
+        self.versions.observe(view, record, &mut self.facts, ledger);
+        let Some(node) = find_reporter(view, record) else {
             return;
         };
-        if let Some(since) = self.diverged.get(&node_id) {
-            let (started, grew) = (
-                view.nodes[node_id].process().started_at(),
-                view.nodes[node_id].polls().grew(),
-            );
-            if started < *since || grew <= started {
-                return;
-            }
-            self.diverged.remove(&node_id);
-        }
-        // A node that syncs from a snapshot may report heights whose blocks it never stores.
-        let divergence = view.exemptions().of_divergence(node_id);
-        if divergence.is_none()
-            && view
-                .new_sample()
-                .is_some_and(|(_, sample)| view.chain.lag(&view.run, sample) <= view.run.plan().invariants.max_lag)
-        {
-            self.audit.mark_tip(view, node_id);
-        }
-        match record {
-            // Without instant finality, the tip's hash may still change.
-            Record::Sample(sample)
-                if view.chain.finality_depth() == 0
-                    && sample.finalized.is_none()
-                    && sample.height > 0
-                    && !sample.hash.is_empty() =>
-            {
-                self.conflicts
-                    .compare_hash(view, node_id, (sample.height, &sample.hash), None, ledger);
-            }
-            Record::Headers { headers, .. } => {
-                let headers = headers.iter().filter(|header| header.height > 0);
-                self.pending_headers
-                    .entry(node_id)
-                    .or_default()
-                    .extend(headers.map(|header| (header.height, header.clone())));
-            }
-            Record::AppState { height, hash, .. } => {
-                self.pending_states
-                    .entry(node_id)
-                    .or_default()
-                    .insert(*height, hash.clone());
-            }
-            // The node may replace the blocks that it has lost. A conflict from before the kill must stand.
-            Record::ForcedKill { .. } if self.conflicts.lowest_disputed_height().is_none() => {
-                self.conflicts.forget(node_id, 0, FindingCode::SafetyHashChange);
-                self.pending_headers.remove(&node_id);
-                self.pending_states.remove(&node_id);
-            }
-            Record::Pruned { query, below, .. } => self.audit.mark_pruned(node_id, *query, *below),
-            Record::Reorg { height, .. } => {
-                self.pending_headers.entry(node_id).or_default().split_off(height);
-                self.pending_states.entry(node_id).or_default().split_off(height);
-            }
-            _ => {}
-        }
-        // The nodes have had their time to converge when the audit begins.
-        let is_audited = || view.run.auditing().is_some() && view.faults.why_left_down(&view.nodes, node_id).is_none();
-        if let Some(exemption) = divergence.filter(|_| !is_audited()) {
-            // The other invariants only wait, but a block that is replaced meanwhile is never compared.
-            ledger.record(
-                view,
-                CheckId::Invariant(Invariant::HashChange),
-                Some(node_id),
-                Evaluation::Exempt(exemption),
-            );
+        if self.awaits_repair(view, node) {
             return;
         }
-        while let Some((height, header)) = pop_final(view, node_id, &mut self.pending_headers) {
-            self.conflicts
-                .compare_hash(view, node_id, (height, &header.hash), Some(&header), ledger);
-            self.audit.mark_header_read(view, node_id, &header);
-            self.audit.skipped.add(node_id, &header, &self.conflicts.blocks);
-            saved::compare(view, node_id, Query::Headers, (height, &header.hash), ledger);
+        let divergence = view.exemptions().of_divergence(node);
+        // A node that syncs from a snapshot may report heights whose blocks it never stores.
+        if let Some((_, sample)) = view.new_sample()
+            && divergence.is_none()
+            && view.chain.lag(&view.run, sample) <= view.run.plan().invariants.max_lag
+        {
+            self.audit.mark_tip(view, node);
         }
-        while let Some((height, hash)) = pop_final(view, node_id, &mut self.pending_states) {
-            self.conflicts.compare_state(view, node_id, height, &hash, ledger);
-            self.audit.mark_read(node_id, Query::AppState, height);
-            saved::compare(view, node_id, Query::AppState, (height, &hash), ledger);
+        self.store_reading(view, node, record, ledger);
+        // The nodes have had their time to converge when the audit begins.
+        let is_audited = || view.run.auditing().is_some() && view.faults.why_left_down(&view.nodes, node).is_none();
+        if let Some(exemption) = divergence.filter(|_| !is_audited()) {
+            // The other invariants only wait, but a block that is replaced meanwhile is never compared.
+            let check = CheckId::Invariant(Invariant::HashChange);
+            ledger.record(view, check, Some(node), Evaluation::Exempt(exemption));
+            return;
         }
+        self.add_tx_results(view, node, record, ledger);
+        self.add_final_readings(view, node, ledger);
     }
 
     fn deadlines(&self, view: &View, _: &Ledger) -> Vec<Ms> {
-        self.conflicts.deadline(view).into_iter().collect()
+        self.facts.deadline(view).into_iter().collect()
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
@@ -167,7 +101,7 @@ impl Check for Agreement {
         let is_alone = view.nodes.chain_nodes().iter().filter(|node| node.started()).count() < 2;
         let list = |invariant| {
             let check = CheckId::Invariant(invariant);
-            let obligations = match invariant {
+            match invariant {
                 Invariant::DoubleSign if !network.commits_evidence => {
                     Obligations::waived(check, "this chain has no evidence query")
                 }
@@ -177,24 +111,135 @@ impl Check for Agreement {
                 Invariant::Fork | Invariant::AppState if is_alone => {
                     Obligations::waived(check, "the network has only one node")
                 }
-                _ => self.audit.obligations(view, &self.conflicts, invariant),
-            };
-            // Which node a conflict is blamed on can change with later reports, so the ledger does not store it.
-            obligations.with_findings(self.conflicts.findings_of(view, invariant).iter())
+                _ => self.audit.obligations(view, &self.facts, invariant),
+            }
         };
         invariants.map(list).into()
     }
 }
 
 impl Agreement {
+    /// Whether the reports of `node` are still ignored after a declared failure.
+    fn awaits_repair(&mut self, view: &View, node: NodeId) -> bool {
+        let Some(since) = self.diverged.get(&node) else {
+            return false;
+        };
+        let started = view.nodes[node].process().started_at();
+        if started < *since || view.nodes[node].polls().grew() <= started {
+            return true;
+        }
+        self.diverged.remove(&node);
+        false
+    }
+
+    /// Applies a record about the blocks or states of `node`. Those that may not be final wait until they are.
+    fn store_reading(&mut self, view: &View, node: NodeId, record: &Record, ledger: &mut Ledger) {
+        match record {
+            // Without instant finality, the tip's hash may still change.
+            Record::Sample(sample)
+                if view.chain.finality_depth() == 0
+                    && sample.finalized.is_none()
+                    && sample.height > 0
+                    && !sample.hash.is_empty() =>
+            {
+                let tip = Fact::block(sample.height, &sample.hash, None);
+                self.facts.add(view, node, tip, ledger);
+            }
+            Record::Headers { headers, .. } => {
+                let pending = self.pending_headers.entry(node).or_default();
+                for header in headers.iter().filter(|header| header.height > 0) {
+                    pending.insert(header.height, header.clone());
+                }
+            }
+            Record::AppState { height, hash, .. } => {
+                let pending = self.pending_states.entry(node).or_default();
+                pending.insert(*height, hash.clone());
+            }
+            // The node may replace the blocks that it has lost. A conflict from before the kill must stand.
+            Record::ForcedKill { .. } if self.facts.lowest_disputed_height().is_none() => {
+                self.facts.forget(node, 0, FindingCode::SafetyHashChange);
+                self.pending_headers.remove(&node);
+                self.pending_states.remove(&node);
+            }
+            Record::Node {
+                event: NodeEvent::Exited { .. },
+                ..
+            } => self.audit.mark_exit(view, node),
+            Record::Pruned {
+                query, below, answer, ..
+            } => self.audit.mark_pruned(view, (node, *query), *below, answer),
+            Record::BlocksAbsent { heights, detail, .. } => {
+                if let Some(draft) = self.audit.mark_absent(view, node, heights, detail) {
+                    ledger.report(view, CheckId::Invariant(Invariant::Coverage), draft);
+                }
+            }
+            Record::Reorg { height, .. } => {
+                self.pending_headers.entry(node).or_default().split_off(height);
+                self.pending_states.entry(node).or_default().split_off(height);
+            }
+            _ => {}
+        }
+    }
+
+    /// Compares the transaction results in `record`. The engine records only final ones.
+    fn add_tx_results(&mut self, view: &View, node: NodeId, record: &Record, ledger: &mut Ledger) {
+        match record {
+            Record::TxResults { id, results, .. } => {
+                for result in results {
+                    self.facts.add_tx(view, node, id, result, ledger);
+                }
+            }
+            Record::Tx {
+                id,
+                event: TxEvent::Committed { height, code, .. },
+            } => {
+                let result = TxResult {
+                    hash: view.txs.by_id()[id].hash().to_owned(),
+                    height: *height,
+                    code: *code,
+                };
+                self.facts.add_tx(view, node, id, &result, ledger);
+            }
+            _ => {}
+        }
+    }
+
+    /// Compares the headers and states of `node` that have become final.
+    fn add_final_readings(&mut self, view: &View, node: NodeId, ledger: &mut Ledger) {
+        while let Some((height, header)) = pop_final(view, node, &mut self.pending_headers) {
+            let block = Fact::block(height, &header.hash, Some(&header));
+            self.facts.add(view, node, block, ledger);
+            self.facts.check_parent(view, node, &header, ledger);
+            self.audit.mark_header_read(view, node, &header);
+            self.audit.skipped.add(node, &header, &self.facts.blocks);
+            saved::compare(view, node, Query::Headers, (height, &header.hash), ledger);
+        }
+        while let Some((height, hash)) = pop_final(view, node, &mut self.pending_states) {
+            self.facts.add(view, node, Fact::state(height, &hash), ledger);
+            self.audit.mark_read(node, Query::AppState, height);
+            saved::compare(view, node, Query::AppState, (height, &hash), ledger);
+        }
+    }
+
+    pub(crate) fn requests_before_stop(&self, view: &View, node: NodeId, head: u64) -> Vec<AuditRequest> {
+        self.audit.requests_before_stop(view, node, head)
+    }
+
+    /// Returns the version that each node runs now; empty if no node was upgraded.
+    pub(crate) fn current_versions(&self, view: &View) -> BTreeMap<NodeName, String> {
+        let mut versions = view.upgrades.current_versions(&view.nodes);
+        versions.extend(self.versions.list_deviations(view));
+        versions
+    }
+
     /// Discards what the failed nodes have reported from the first disputed height on. They must report those heights
     /// again.
     pub(crate) fn await_repair(&mut self, view: &View, failure: &DeclaredFailure) {
-        let Some(height) = self.conflicts.lowest_disputed_height() else {
+        let Some(height) = self.facts.lowest_disputed_height() else {
             return;
         };
         for &node in &failure.nodes {
-            self.conflicts.forget(node, height, failure.code);
+            self.facts.forget(node, height, failure.code);
             self.audit.mark_unread(node, height);
             self.pending_headers.remove(&node);
             self.pending_states.remove(&node);
@@ -203,7 +248,7 @@ impl Agreement {
     }
 
     pub(crate) fn audit_requests(&self, view: &View) -> Vec<AuditRequest> {
-        self.audit.requests(view, &self.conflicts)
+        self.audit.requests(view, &self.facts)
     }
 
     /// Counts the heights that two nodes have reported, and those of the steps that they have not.
@@ -219,7 +264,7 @@ impl Agreement {
             view.chain
                 .final_height(view.nodes.limit_to_finalized(view.chain.quorum_height())),
         );
-        let blocks = &self.conflicts.blocks;
+        let blocks = &self.facts.blocks;
         let holes = match first_height(view) {
             first if first <= goal => {
                 let uncompared = goal - first + 1 - blocks.count_compared(first..=goal);
@@ -231,9 +276,38 @@ impl Agreement {
         Coverage {
             compared,
             total: compared.saturating_add(holes),
-            app_states: self.conflicts.states.count_compared(..),
+            app_states: self.facts.states.count_compared(..),
         }
     }
+}
+
+/// Returns the node whose report `record` holds, if any.
+fn find_reporter(view: &View, record: &Record) -> Option<NodeId> {
+    match record {
+        Record::Tx {
+            event: TxEvent::Committed { node, .. },
+            ..
+        } => view.nodes.id_of(node),
+        _ => view.nodes.observed_node(record),
+    }
+}
+
+/// If `record` is the first evidence against a validator, reports it unless a step accounts for it.
+fn check_double_sign(view: &View, record: &Record, ledger: &mut Ledger) {
+    let (Some(Change::DoubleSign(signer, evidence)), Record::DoubleSign { signed_height, .. }) = (&view.change, record)
+    else {
+        return;
+    };
+    let check = CheckId::Invariant(Invariant::DoubleSign);
+    // An unknown key may belong to any node.
+    for suspect in view.nodes.ids_where(|node| signer.is_none_or(|signer| signer == node)) {
+        if let Some(exemption) = view.exemptions().of_double_sign(suspect) {
+            return ledger.record(view, check, Some(suspect), Evaluation::Exempt(exemption));
+        }
+    }
+    let expected = "no double sign, as no step duplicates the validator's key or resets its signing state";
+    let draft = DraftFinding::new(FindingCode::SafetyDoubleSign, view.run.now(), expected, evidence);
+    ledger.report(view, check, draft.on_node(*signer).at_height(*signed_height));
 }
 
 /// Removes and returns the lowest of the pending reports of `node`, if its block is final on that node.

@@ -67,7 +67,7 @@ impl Declarations {
             return;
         };
         let is_in_step = |entry: &&FindingEntry| entry.draft.detected >= began && is_within(view, step, &entry.draft);
-        let conflicts = agreement.conflicts.findings(view);
+        let conflicts = agreement.facts.findings(view);
         let all = ledger.findings().entries().chain(&conflicts);
         let matching = all.filter(is_in_step).filter(|entry| entry.draft.code == code);
         let (found, excused): (Vec<_>, Vec<_>) = matching.partition(|entry| entry.class() < Class::Infrastructure);

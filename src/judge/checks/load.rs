@@ -89,7 +89,8 @@ impl Loads {
     }
 }
 
-/// Returns the finding for a ramp that has no result: the chain did not sustain its first rate, or a stage is unknown.
+/// Returns the finding for a ramp that has no result: the chain did not sustain its first rate, or a stage is unknown
+/// or disturbed.
 fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) -> Option<DraftFinding> {
     let Action::Load(planned) = &step.action else {
         return None;
@@ -102,8 +103,13 @@ fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) ->
         planned.ramp.first()?
     );
     let is_complete = load.ramp_stages(ledger.findings().starvation()).len() == planned.ramp.len();
-    let was_down = |node| view.faults.was_rpc_blocked(node, since);
     let draft = match (ramp.sustained, ramp.limit) {
+        (_, Some(Limit::Fault)) => {
+            let fault = load.find_disturbance(since, load.end())?.fault();
+            let expected = "a ramp whose last stages no fault disturbs";
+            let observed = format!("{ramp} ({} `{}`)", fault.keyword(), fault.id);
+            DraftFinding::new(FindingCode::EvidenceLoadShort, since, expected, observed)
+        }
         (Some(_), Some(_)) => return None,
         (Some(_), None) if is_complete => return None,
         (_, None) => {
@@ -111,11 +117,6 @@ fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) ->
             DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed)
         }
         (None, Some(Limit::Trialnet)) => DraftFinding::new(FindingCode::EvidenceLoadShort, since, expected, observed),
-        // The share of a node that is down is not sent elsewhere.
-        (None, Some(_)) if view.nodes.ids_of(&planned.nodes).into_iter().any(was_down) => {
-            let observed = format!("{observed}; a fault disrupted one of the load's `nodes`");
-            DraftFinding::new(FindingCode::EvidenceLoadShort, since, expected, observed)
-        }
         (None, Some(_)) => DraftFinding::new(FindingCode::ExpectLoad, since, expected, observed)
             .with_symptom(Symptom::TooSlow { since }),
     };

@@ -1,4 +1,4 @@
-//! `transactions`: a committed transaction has one result on all nodes, and every node keeps it.
+//! `transactions`: every node keeps a committed transaction. The ledger of facts compares its results.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,6 @@ use crate::view::View;
 use crate::view::change::Change;
 use crate::view::nodes::NodeId;
 use crate::view::txs::TxTrack;
-
-const TRANSACTIONS: CheckId = CheckId::Mandatory("transactions");
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transactions {
@@ -43,9 +41,9 @@ impl Check for Transactions {
                         expected,
                         "the node no longer has the transaction",
                     );
-                    ledger.report(view, TRANSACTIONS, draft.on_node(node_id).at_height(height));
+                    ledger.report(view, CheckId::TRANSACTIONS, draft.on_node(node_id).at_height(height));
                 }
-                if let Some(draft) = find_wrong_result(view, id).filter(|draft| !ledger.findings().has_same(draft)) {
+                if let Some(draft) = find_failure(view, id).filter(|draft| !ledger.findings().has_same(draft)) {
                     ledger.report_on_run(view, draft);
                 }
             }
@@ -61,8 +59,8 @@ impl Check for Transactions {
                 self.audited.insert((id.clone(), node_id));
                 self.confirmed = self.confirmed.saturating_add(*confirmed);
                 self.pruned = self.pruned.saturating_add(*pruned);
-                let wiped_height = view.nodes[node_id].data().wiped_height();
-                let lost: Vec<_> = lost.iter().filter(|(_, height)| *height > wiped_height).collect();
+                let data = view.nodes[node_id].data();
+                let lost: Vec<_> = lost.iter().filter(|(_, height)| !data.is_withdrawn(*height)).collect();
                 if let Some((hash, height)) = lost.first() {
                     let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
                     let observed = format!(
@@ -70,11 +68,11 @@ impl Check for Transactions {
                         lost.len()
                     );
                     let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
-                    ledger.report(view, TRANSACTIONS, draft.on_node(node_id).at_height(*height));
-                } else if *unanswered > 0 && wiped_height == 0 {
+                    ledger.report(view, CheckId::TRANSACTIONS, draft.on_node(node_id).at_height(*height));
+                } else if *unanswered > 0 && (*confirmed > 0 || !data.has_withdrawn()) {
                     self.unanswered.push(unanswered_draft(view, id, node_id, *unanswered));
                 } else if *confirmed > 0 {
-                    ledger.record(view, TRANSACTIONS, Some(node_id), Evaluation::Fine);
+                    ledger.record(view, CheckId::TRANSACTIONS, Some(node_id), Evaluation::Fine);
                     self.confirming.insert(node_id);
                 }
             }
@@ -100,7 +98,7 @@ impl Check for Transactions {
                 Obligation::unchecked(unanswered_draft(view, id, node_id, 1))
             } else if self.confirming.contains(&node_id) {
                 Obligation::Evaluated
-            } else if view.nodes[node_id].data().wiped_height() > 0 {
+            } else if view.nodes[node_id].data().has_withdrawn() {
                 Obligation::waived("a step has removed its data")
             } else if self.pruned > 0 {
                 Obligation::waived("the node has pruned the transactions, or no longer indexes them")
@@ -123,7 +121,7 @@ impl Check for Transactions {
         };
         let mut obligations = each_node(view, obligation);
         obligations.retain(|(node, _)| node.is_some_and(has_commits));
-        vec![Obligations::new(TRANSACTIONS, obligations).with_extent(extent)]
+        vec![Obligations::new(CheckId::TRANSACTIONS, obligations).with_extent(extent)]
     }
 }
 
@@ -133,11 +131,11 @@ fn unanswered_draft(view: &View, id: &str, node: NodeId, count: u64) -> DraftFin
     DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(node)
 }
 
-/// Returns the finding for the `tx` step `id` if its transaction failed in its block or has two results, unless an
-/// `expect.tx` step will report that.
-fn find_wrong_result(view: &View, id: &str) -> Option<DraftFinding> {
+/// Returns the finding for the `tx` step `id` if its transaction failed in its block, unless an `expect.tx` step will
+/// report that.
+fn find_failure(view: &View, id: &str) -> Option<DraftFinding> {
     let tx = view.txs.by_id().get(id)?;
-    let observed = tx.failure().or(tx.conflict())?;
+    let observed = tx.failure()?;
     let condition = Condition::Tx { of: id.to_owned() };
     let will_report = |step: &Step| {
         matches!(&step.action, Action::Expect(expect) if expect.condition == condition)

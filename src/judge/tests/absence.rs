@@ -134,7 +134,12 @@ fn missing_old_blocks_after_a_disk_fault_are_pruned_only_if_another_node_prunes(
         sim.run(1000);
         for node in names(pruning) {
             let (query, below) = (Query::Headers, 4);
-            sim.push(Record::Pruned { node, query, below });
+            sim.push(Record::Pruned {
+                node,
+                query,
+                below,
+                answer: PrunedAnswer::NotFound,
+            });
         }
         assert_eq!(sim.finish().verdict, verdict, "{pruning:?}");
     }

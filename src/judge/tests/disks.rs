@@ -25,9 +25,14 @@ fn a_lost_transaction_is_named_unless_a_step_wiped_it() {
             .contains("ABCD")
     );
 
-    let mut sim = Sim::up(&plan(4));
+    let mut plan = plan(4);
+    let kill = plan.with_fault("k", sample::KILL, &[2], FaultDuration::UntilHealed);
+    plan.fault_mut(kill).wipe = true;
+    let mut sim = Sim::up(&plan);
     recheck(&mut sim, &[], 0);
+    sim.kill(kill, 2);
     sim.node(2, NodeEvent::Wiped);
+    sim.restart("k", 2);
     recheck(&mut sim, &[3], 0);
     assert_eq!(sim.summaries(), []);
     sim.run(10_000);

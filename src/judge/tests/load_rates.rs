@@ -334,3 +334,34 @@ fn a_ramp_reports_the_last_rate_before_the_first_loss() {
         assert_eq!(load.sim.judge.has_found_limit("l"), is_limited);
     }
 }
+
+#[test]
+fn a_stage_that_a_fault_disturbs_neither_ends_nor_lowers_a_ramp() {
+    for (disturbed, sustained, limit) in [(1, Some(150.0), None), (2, Some(100.0), Some(Limit::Fault))] {
+        let mut plan = plan(4);
+        let step = plan.with_load(150.0, &[0, 3], 12_000);
+        if let Action::Load(ramp) = &mut plan.steps[step].action {
+            ramp.ramp = vec![50.0, 100.0, 150.0];
+        }
+        let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
+        let mut load = LoadSim::begin(&plan);
+        let mut sent = 0;
+        for block in 0..60 {
+            let down = disturbed * 20 + 5..disturbed * 20 + 15;
+            if block == down.start {
+                load.sim.kill(kill, 3);
+            } else if block == down.end {
+                load.sim.restart("k", 3);
+            }
+            let offered = 50 * (1 + block / 20) * BLOCK / 1000;
+            let count = if down.contains(&block) { offered / 2 } else { offered };
+            sent += count;
+            load.blocks_until((block + 1) * BLOCK, count as usize, failed(0))
+                .totals(accepted(sent));
+            assert!(!load.sim.judge.has_found_limit("l"));
+        }
+        load.blocks_until(12_400, 0, failed(0));
+        let ramp = load.view().ramp(load.sim.judge.ledger.findings().starvation()).unwrap();
+        assert_eq!((ramp.sustained, ramp.limit), (sustained, limit));
+    }
+}

@@ -101,6 +101,7 @@ fn pruned_heights_are_reported_and_not_requested() {
     let mut sim = settled(&plan(4), 4000);
     sim.wrong_hashes.insert((2, 10), "X".to_owned());
     sim.push(Record::Pruned {
+        answer: PrunedAnswer::NotFound,
         node: names(&[2]).concat(),
         query: Query::Headers,
         below: 11,
@@ -452,6 +453,7 @@ fn pruning_does_not_waive_blocks_that_a_node_never_served() {
         sim.push(Record::Phase(Phase::Settling));
         sim.run(1000);
         sim.push(Record::Pruned {
+            answer: PrunedAnswer::NotFound,
             node: names(&[2]).concat(),
             query: Query::Headers,
             below,

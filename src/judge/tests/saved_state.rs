@@ -65,6 +65,7 @@ fn saved_heights_must_be_read_unless_they_are_pruned() {
         (1..sim.tip).for_each(|height| sim.state(2, height, &format!("S{height}")));
         if is_pruned {
             sim.push(Record::Pruned {
+                answer: PrunedAnswer::NotFound,
                 node: names(&[2]).concat(),
                 query: Query::Headers,
                 below: saved + 1,

@@ -58,6 +58,9 @@ impl Sim {
 
     fn upgrade_state_of(&mut self, id: &str, i: usize, rollback: bool, state: UpgradeState) {
         let (from, to) = if rollback { ("2", "1") } else { ("1", "2") };
+        if let UpgradeState::Verified { reported_version } = &state {
+            self.version[i].clone_from(reported_version);
+        }
         self.push(Record::Upgrade {
             id: id.to_owned(),
             node: format!("validator-{i}"),
@@ -1001,4 +1004,35 @@ fn only_unexpected_exits_are_counted() {
     sim.exit_with(2, 1);
     let counted = ["validator-1", "validator-2", "unknown"].map(|node| sim.judge.view().restarts(node));
     assert_eq!(counted, [Some(0), Some(1), None]);
+}
+
+/// Upgrades node 0, which then reports the old version from `delay` milliseconds after its start, for `time`.
+fn report_old_version(delay: u64, time: u64) -> Sim {
+    let mut sim = Sim::up(&rolling(&[&[0]]));
+    sim.began(0);
+    sim.stop_batch("roll.1", &[0], false);
+    sim.start_batch("roll.1", &[0], false);
+    sim.run(delay);
+    let new = std::mem::replace(&mut sim.version[0], "1".to_owned());
+    sim.run(time);
+    sim.version[0] = new;
+    sim
+}
+
+#[test]
+fn an_upgraded_node_must_keep_its_version() {
+    for (delay, time) in [(1000, 200), (8000, 200), (0, 4000)] {
+        let report = report_old_version(delay, time).report();
+        let finding = assert_finding(&report, "upgrade/version", Class::ExpectationFailed, Some(0));
+        assert_eq!((finding.observed.as_str(), finding.step), ("version 1", Some(0)));
+        assert_eq!(report.versions["validator-0"], "1");
+    }
+}
+
+#[test]
+fn the_first_polls_after_an_upgrade_may_show_the_old_version() {
+    let mut sim = report_old_version(0, 1000);
+    sim.run(5000);
+    assert_eq!(summarize(&sim.findings), [""; 0]);
+    assert_eq!(sim.report().versions["validator-0"], "2");
 }

@@ -13,9 +13,6 @@ use crate::view::quorum::Quorum;
 use crate::view::run::Run;
 use crate::view::steps::Steps;
 
-/// The probability per block below which a delay is not accepted as the cause of a reorganization of final blocks.
-const NEGLIGIBLE_PROBABILITY: f64 = 1e-6;
-
 /// The reason why a check does not apply to a node at some time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exemption {
@@ -224,17 +221,14 @@ impl Exemptions<'_> {
             && (tracked.impact().may_stop_following() || self.may_outlast_finality(tracked.impact().max_delay))
     }
 
-    /// Two branches both grow only if each gets a block within the `delay` after the other. For one block, the
-    /// probability is about the ratio of the delay to the block time.
+    /// Whether a link `delay` separates the miners, because a block and its answer take longer than the next block.
+    /// A chain's `depth` must cover any shorter delay.
     fn may_outlast_finality(&self, delay: Ms) -> bool {
-        let plan = self.run.plan();
         // If only steps make blocks, they can follow each other at once.
         if self.run.is_disabled(Invariant::MaxStall) {
             return delay > Ms(0);
         }
-        let per_block = delay.duration().div_duration_f64(plan.network.block_time.duration());
-        let depth = i32::try_from(plan.network.consensus.max_trailing_blocks(0)).unwrap_or(i32::MAX);
-        per_block.powi(depth) > NEGLIGIBLE_PROBABILITY
+        delay * 2 > self.run.plan().network.block_time
     }
 
     /// Returns the fault or step that has run the key of `node` twice, or has tampered with the node's signing state.

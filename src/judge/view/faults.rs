@@ -409,6 +409,12 @@ impl Faults {
         is_halt_baseline_off || self.tracks.iter().any(|tracked| counts(tracked) && applies(tracked))
     }
 
+    /// Whether an active fault deletes the data of `node`.
+    pub(super) fn wipes(&self, node: NodeId) -> bool {
+        let mut tracks = self.tracks.iter();
+        tracks.any(|tracked| tracked.fault.wipe && tracked.is_declared() && tracked.applies_to(node))
+    }
+
     /// Whether a fault other than an upgrade keeps `node` stopped or paused.
     pub(super) fn is_held_down(&self, node: NodeId) -> bool {
         let other = |tracked: &&FaultTrack| !tracked.impact.upgrades;

@@ -69,6 +69,17 @@ impl LoadTrack {
         &self.counts
     }
 
+    /// Returns the number of transactions whose commit trialnet has watched for.
+    pub(crate) const fn tracked(&self) -> usize {
+        self.tracked
+    }
+
+    /// Whether a tracked transaction has been found in no block.
+    pub(crate) fn has_unfound_txs(&self) -> bool {
+        let found: u64 = self.sample_results.values().map(|results| results.count()).sum();
+        found < self.tracked as u64
+    }
+
     /// Returns when the block before the latest one was committed.
     pub(crate) fn previous_block_time(&self) -> Option<Ms> {
         self.blocks.iter().rev().nth(1).map(|block| block.at)

@@ -351,6 +351,8 @@ impl Nodes {
             | Record::Branch { node, .. }
             | Record::AppState { node, .. }
             | Record::Pruned { node, .. }
+            | Record::BlocksAbsent { node, .. }
+            | Record::TxResults { node, .. }
             | Record::Peers { node, .. }
             | Record::Round { node, .. }
             | Record::Validators { node, .. }

@@ -41,9 +41,14 @@ impl View {
                     self.on_unrequested_exit(node, component, &exit);
                 }
             }
-            NodeEvent::Wiped => {
+            NodeEvent::Wiped if self.nodes[node].is_twin() || self.faults.wipes(node) => {
                 self.on_data_lost(node);
-                self.txs.mark_wiped(&self.faults, node);
+                self.txs.mark_wiped(node);
+            }
+            // A snapshot or a command has replaced the data.
+            NodeEvent::Wiped => {
+                let highest = self.chain.highest_possible_height(&self.run);
+                self.nodes.data_mut(node).on_rollback(now, highest);
             }
             NodeEvent::Damaged { .. } => {
                 self.on_data_lost(node);
@@ -53,9 +58,8 @@ impl View {
     }
 
     pub(super) fn on_data_lost(&mut self, node: NodeId) {
-        let data = self.nodes.data_mut(node);
-        data.lower_floor(self.run.now(), 0);
-        data.mark_lost_up_to(self.chain.highest_possible_height(&self.run));
+        let highest = self.chain.highest_possible_height(&self.run);
+        self.nodes.data_mut(node).on_wipe(self.run.now(), highest);
     }
 
     fn on_unrequested_exit(&mut self, node: NodeId, component: &str, exit: &str) {

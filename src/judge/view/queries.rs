@@ -331,6 +331,16 @@ impl View {
         join_list(validators.map(|(node, power)| format!("{}={power}", node.name())))
     }
 
+    /// Whether `node` responds, and no fault keeps it from doing so.
+    #[must_use]
+    pub fn can_be_read(&self, node: &str) -> bool {
+        let Some(node) = self.nodes.id_of(node) else {
+            return false;
+        };
+        let track = &self.nodes[node];
+        track.is_responding() && track.process().alive() != Some(false) && !self.faults.is_held_down(node)
+    }
+
     /// Whether the node's process is known to have exited.
     #[must_use]
     pub fn has_exited(&self, node: &str) -> bool {

@@ -201,7 +201,7 @@ impl View {
             // A new pod has none of the old pod's data, and a node loses the blocks that it could not write.
             let data = self.nodes.data_mut(node);
             data.lower_floor(sample.sent, kept);
-            data.mark_lost_up_to(self.chain.highest_possible_height(&self.run));
+            data.withdraw(kept.saturating_add(1)..=self.chain.highest_possible_height(&self.run));
         }
         // A node disconnects its new blocks before it connects those of another branch, but keeps the older ones.
         if self.exemptions().of_separation().is_none() {
@@ -259,7 +259,9 @@ impl View {
         self.branches.on_reorg(node, depth);
         if self.exemptions().of_divergence(node).is_some() && depth > self.chain.finality_depth() {
             // The abandoned branch may have held transactions with enough confirmations.
-            self.nodes.data_mut(node).mark_lost_up_to(height.saturating_add(depth));
+            self.nodes
+                .data_mut(node)
+                .withdraw(height..=height.saturating_add(depth));
         }
     }
 

@@ -179,7 +179,7 @@ impl Run {
         self.plan.memberships().find(has_id).map(|(step, _)| step.index)
     }
 
-    pub(super) fn upgrade_step(&self, id: &str) -> Option<usize> {
+    pub(crate) fn upgrade_step(&self, id: &str) -> Option<usize> {
         let (step, _) = self.plan.upgrades().find(|(_, upgrade)| upgrade.id == id)?;
         Some(step.index)
     }

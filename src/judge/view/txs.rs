@@ -8,7 +8,6 @@ use trialnet_model::record::TxEvent;
 use crate::condition_state::ConditionState;
 use crate::text::join_list;
 use crate::view::change::Change;
-use crate::view::faults::Faults;
 use crate::view::nodes::{NodeId, Nodes};
 
 /// What the nodes reported about the transaction of one `tx` step.
@@ -22,8 +21,6 @@ pub(crate) struct TxTrack {
     committed: BTreeMap<NodeId, (u64, u64)>,
     /// The nodes that have restarted since they reported the commit.
     stale: BTreeSet<NodeId>,
-    /// A description of two nodes that reported different heights or result codes for the transaction.
-    conflict: Option<String>,
     /// The error of each node whose last lookup of the transaction failed.
     lookup_errors: BTreeMap<NodeId, String>,
     /// The nodes that started or lost their data after the transaction was sent. Such a node may skip the
@@ -40,8 +37,8 @@ impl TxTrack {
         &self.committed
     }
 
-    pub(crate) fn conflict(&self) -> Option<&str> {
-        self.conflict.as_deref()
+    pub(crate) fn hash(&self) -> &str {
+        &self.hash
     }
 
     pub(crate) fn late_nodes(&self) -> &[NodeId] {
@@ -80,13 +77,6 @@ impl Txs {
             }
             TxEvent::Committed { node, height, code } => {
                 let node_id = nodes.id_of(node)?;
-                let other = tx.committed.values().find(|known| **known != (*height, *code));
-                if let Some((at, with)) = other {
-                    tx.conflict = Some(format!(
-                        "{node} reports height {height} with code {code}, but another node reports height {at} with \
-                         code {with}"
-                    ));
-                }
                 tx.committed.insert(node_id, (*height, *code));
                 tx.stale.remove(&node_id);
                 tx.lookup_errors.remove(&node_id);
@@ -121,11 +111,9 @@ impl Txs {
         }
     }
 
-    /// If a fault has deleted the data of `node`, records that the node may be unable to report earlier transactions.
-    pub(super) fn mark_wiped(&mut self, faults: &Faults, node: NodeId) {
-        if (faults.iter()).any(|tracked| tracked.fault().wipe && tracked.is_declared() && tracked.applies_to(node)) {
-            self.by_id.values_mut().for_each(|tx| tx.late_nodes.push(node));
-        }
+    /// Records that a fault has deleted the data of `node`, so that it may be unable to report earlier transactions.
+    pub(super) fn mark_wiped(&mut self, node: NodeId) {
+        self.by_id.values_mut().for_each(|tx| tx.late_nodes.push(node));
     }
 
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
@@ -139,7 +127,8 @@ impl Txs {
         let Some(tx) = self.by_id.get(of) else {
             return Some(ConditionState::Fails);
         };
-        if tx.refused.is_some() || tx.conflict.is_some() {
+        let first_result = tx.committed.values().next();
+        if tx.refused.is_some() || tx.committed.values().any(|result| Some(result) != first_result) {
             return Some(ConditionState::Impossible);
         }
         match tx.committed.get(&node) {
@@ -154,7 +143,7 @@ impl Txs {
         let Some(tx) = self.by_id.get(of) else {
             return format!("\"{of}\" was not sent");
         };
-        if let Some(wrong) = tx.refused.as_ref().or(tx.conflict.as_ref()).or(tx.failure.as_ref()) {
+        if let Some(wrong) = tx.refused.as_ref().or(tx.failure.as_ref()) {
             return wrong.clone();
         }
         let named = listed.iter().map(|node| (node, nodes[*node].name()));

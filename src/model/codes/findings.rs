@@ -154,6 +154,16 @@ finding_codes! {
         "a committed transaction was lost",
         "A node that reported the transaction as committed no longer has it, and no step removed the node's data. A \
          pruned block or an expired transaction index is not a loss.";
+    SafetyTxResult = "safety/tx-result", Nothing,
+        "a final transaction has two results",
+        "Two nodes report different heights or result codes for a transaction in a final block, or one node has \
+         changed its answer. The application is not deterministic, or a node's transaction index is damaged. The \
+         finding names a node in the smaller group, or no node in a tie.";
+    SafetyHistoryLost = "safety/history-lost", Nothing,
+        "a node no longer serves blocks that it had",
+        "The node has returned these blocks earlier in the run, and no step has removed its data. It still serves \
+         older and newer blocks, so it has not pruned them. Typical causes are writes that a crash has lost, and a \
+         damaged block store.";
     SafetyEscrow = "safety/escrow", Nothing,
         "the escrowed and the minted tokens of an IBC channel differ",
         "At the end of a run, the balance of each channel's escrow account must equal the supply of its vouchers on \
@@ -254,7 +264,8 @@ finding_codes! {
     UpgradeVersion = "upgrade/version", Nothing,
         "an upgraded node reports an unexpected version",
         "The version reported over RPC does not match the version's `reported_version` value or `expect_version`. \
-         Either the wrong binary is running, or the binary carries the number of another release.";
+         Either the wrong binary is running, or the binary carries the number of another release. The node must \
+         report the new version until its next upgrade.";
     UpgradeGenesis = "upgrade/genesis", Nothing,
         "an upgraded node does not use its new genesis",
         "The upgrade changed the genesis, for example a hard fork's height, but over RPC the node reports a different \
@@ -381,7 +392,7 @@ finding_codes! {
     ExpectTx = "expect/tx", Blocks,
         "a transaction was not committed as expected",
         "The transaction must be committed with code 0, at the same height, on every checked node. A transaction that \
-         fails in its block is reported even if no step expects it.";
+         fails in its block, or that is never committed, is reported even if no step expects it.";
     ExpectEvidence = "expect/evidence", Network,
         "the chain did not notice a double sign",
         "No block held evidence against the validator in time, or a Cosmos SDK chain did not tombstone it. A twin \
@@ -403,11 +414,10 @@ finding_codes! {
          so it includes up to one poll interval. Transactions that are still waiting at the end of the window count \
          once they are older than the bound.";
     ExpectLoad = "expect/load", Network,
-        "no transaction of a load was accepted or committed",
-        "Either the receiving nodes were down or rejected every transaction, or none of the tracked transactions \
-         (each tracked for up to a minute) was committed successfully by the end of the run. The finding has the \
-         counts. Partial acceptance or commitment is not a failure. Send the load to nodes without a fault, or check \
-         why they reject it.";
+        "the chain did not commit the transactions of a load",
+        "The nodes were down or rejected every transaction, the last transactions failed in their blocks, or an \
+         accepted transaction was never committed although no fault disturbed its node and the blocks had room for \
+         it. The finding has the counts. Partial acceptance is not a failure, nor is a loss under overload.";
     // Evidence.
     EvidenceNotEvaluated = "evidence/not-evaluated", Nothing,
         "an expectation or a step was not fully evaluated",

@@ -168,6 +168,8 @@ crate::keywords! {
         Blocks = "blocks",
         /// Transactions failed in their blocks.
         Failures = "failures",
+        /// A fault disturbed a stage of a ramp, which therefore says nothing about the chain's capacity.
+        Fault = "fault",
     }
 }
 
@@ -180,6 +182,7 @@ impl fmt::Display for Limit {
             Self::SlowResponses => "slow responses",
             Self::Blocks => "chain (blocks)",
             Self::Failures => "chain (failures)",
+            Self::Fault => "a fault",
         })
     }
 }

@@ -192,5 +192,5 @@ impl RunMetrics {
 }
 
 const fn is_outside_chain(limit: Option<Limit>) -> bool {
-    matches!(limit, Some(Limit::Trialnet | Limit::HostCpu))
+    matches!(limit, Some(Limit::Trialnet | Limit::HostCpu | Limit::Fault))
 }

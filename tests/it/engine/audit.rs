@@ -94,10 +94,10 @@ async fn a_block_that_is_missing_between_its_neighbors_does_not_pass() {
 async fn only_the_absence_of_all_oldest_blocks_is_pruning() {
     for (lacked, verdict) in [
         (&[(1, 20)][..], Verdict::Passed),
-        (&[(10, 20)], Verdict::Inconclusive),
+        (&[(10, 20)], Verdict::SafetyViolated),
         (&[(30, u64::MAX)], Verdict::Inconclusive),
         (&[(1, u64::MAX)], Verdict::Inconclusive),
-        (&[(1, 12), (16, 36)], Verdict::Inconclusive),
+        (&[(1, 12), (16, 36)], Verdict::SafetyViolated),
     ] {
         let defect = |&(from, to): &(u64, u64)| (From::Audit, &[2][..], NodeDefect::LacksBlocks(from, to));
         let defects: Vec<_> = lacked.iter().map(defect).collect();

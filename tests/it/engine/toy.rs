@@ -133,7 +133,7 @@ async fn load_is_sent_through_the_chain_and_must_be_committed() {
     assert_eq!(ended.codes(), [("expect/load", None)]);
     let observed = &ended.finished.report.steps[1].observed;
     assert!(
-        observed.ends_with("0 of 2 tracked transactions were committed"),
+        observed.starts_with("100 % of \"load\" was not committed (2 of 2 tracked transactions)"),
         "{observed}"
     );
 }

@@ -80,9 +80,13 @@ impl NodeAccess for Access {
 }
 
 async fn rpc(queries: Queries) -> Rpc {
+    rpc_at(node().await, queries)
+}
+
+fn rpc_at(address: SocketAddr, queries: Queries) -> Rpc {
     // Nothing listens on the RPC port, so that a request that ignores its `port` fails.
     let endpoint = Endpoint {
-        node: Some(Arc::new(Access(node().await))),
+        node: Some(Arc::new(Access(address))),
         ..SocketAddr::from(([127, 0, 0, 1], 1)).into()
     };
     Client::default().node(endpoint, queries, HANG_GUARD)
@@ -391,4 +395,27 @@ fn long_hashes_and_ids_are_compared_in_full() {
         assert_ne!(text(&long(start, "0")), text(&long(start, "1")));
     }
     assert_eq!(hash(&long("ab", "")), hash(&format!("0x{}", "AB".repeat(500)).into()));
+}
+
+#[tokio::test]
+async fn a_block_that_is_replaced_between_two_requests_is_not_final() {
+    // The first lookup names a speculative block, whose height is final by the next request.
+    let lookups = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
+    let address = serve(move |uri: Uri| async move {
+        match uri.path() {
+            "/tip" => json!({ "tip": 3, "final": 2 }).to_string(),
+            _ => json!({ "height": 2 + lookups.fetch_add(1, std::sync::atomic::Ordering::Relaxed) }).to_string(),
+        }
+    });
+    let queries = Queries {
+        finalized: Some(get("/tip", "/final")),
+        tx: Some(TxQuery {
+            query: get("/tx/{{ hash }}", ""),
+            height: "/height".into(),
+            code: None,
+            not_found: None,
+        }),
+        ..with_height(get("/tip", "/tip"))
+    };
+    assert_eq!(rpc_at(address.await, queries).tx("a").await, Err(RpcError::NotFinal(3)));
 }

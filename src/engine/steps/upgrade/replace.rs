@@ -7,12 +7,14 @@ use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
+use trialnet_model::plan::upgrade::Upgrade;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::process::NodeState;
 use trialnet_model::record::{FaultState, UpgradeState};
 use trialnet_model::{Fault, NodeName};
 
 use super::{BatchError, ExpectedHalt, FailedCheck, MissedHalts, NodeUpgrade, require_none};
+use crate::before_stop::read_before_stop;
 use crate::faults::FaultController;
 use crate::network::Network;
 use crate::probe::{ProbeFailure, StartFailure, VERIFY_TIMEOUT, poll_until};
@@ -31,6 +33,11 @@ pub(super) async fn restart_batch(
     let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
     // Until the nodes halt, the chain is judged as usual.
     let mut missed = wait_for_halt(&network, halt, &names).await;
+    let has_id = |upgrade: &Upgrade| nodes.iter().any(|node| node.id == upgrade.id);
+    let step = network.plan.upgrades().find(|(_, upgrade)| has_id(upgrade));
+    if let Some((step, _)) = step {
+        Box::pin(read_before_stop(&network, step, &names)).await;
+    }
     let change = match nodes.first() {
         Some(node) if node.key_files.is_none() => format!("to {}", node.to),
         _ => "swap consensus keys".to_owned(),

@@ -12,6 +12,7 @@ use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, NodeName};
 
+use crate::follow::results::record_load_commit;
 use crate::network::Network;
 use crate::probe::poll_until;
 use crate::tx_results::{
@@ -84,6 +85,8 @@ pub(super) struct Client {
     pub(super) initial_balances: Option<TransferBalances>,
     /// Whether a node has accepted any operation.
     pub(super) was_accepted: bool,
+    /// Whether any operation has failed in a final block.
+    has_failed: bool,
     /// Why the last operation was rejected, or failed in its block.
     pub(super) rejection: Option<String>,
     /// The error that kept the client from learning a result in its last turn.
@@ -134,12 +137,12 @@ impl Client {
             self.backlog.rotate_left(1);
             match shared.network.rpc[node].tx(&hash).await {
                 Err(RpcError::NotFinal(_)) => {}
-                found => self.on_lookup(shared, node, write, found?),
+                found => self.on_lookup(shared, node, (write, &hash), found?),
             }
         }
         for (operation, hash) in self.pending.clone() {
             let found = shared.network.rpc[node].tx(&hash).await?;
-            self.on_lookup(shared, node, operation, found);
+            self.on_lookup(shared, node, (operation, &hash), found);
         }
         Ok(())
     }
@@ -164,23 +167,35 @@ impl Client {
                 .map_err(|error| error.to_string())?
             {
                 ControlFlow::Continue(()) => awaits_finality = true,
-                ControlFlow::Break(found) => self.on_lookup(shared, node, operation, found),
+                ControlFlow::Break(found) => self.on_lookup(shared, node, (operation, &hash), found),
             }
         }
         Ok(awaits_finality)
     }
 
-    /// Processes the response of `node` to the lookup of an operation.
-    fn on_lookup(&mut self, shared: &Shared, node: &NodeName, operation: Operation, found: Option<Committed>) {
+    /// Processes the response of `node` to the lookup of an operation with this hash.
+    fn on_lookup(
+        &mut self,
+        shared: &Shared,
+        node: &NodeName,
+        (operation, hash): (Operation, &str),
+        found: Option<Committed>,
+    ) {
         let height = found.as_ref().filter(|tx| tx.code == 0).map(|tx| tx.height);
         self.awaited_height.take_if(|awaited| height >= Some(*awaited));
-        match found.filter(|tx| is_final(&shared.network, tx)) {
-            Some(tx) if tx.code == 0 => self.acknowledge(shared, node, operation, tx.height),
-            Some(tx) => {
-                self.rejection = Some(format!("failed {}", tx.describe_failure()));
-                self.backlog.retain(|(other, _)| *other != operation);
-            }
-            None => {}
+        let Some(tx) = found.filter(|tx| is_final(&shared.network, tx)) else {
+            return;
+        };
+        // The nodes are compared on the operations of the first client, and on each client's first failure.
+        let is_first_failure = tx.code != 0 && !std::mem::replace(&mut self.has_failed, true);
+        if is_first_failure || self.number == 0 && tx.code == 0 {
+            record_load_commit(&shared.network, node, &shared.load.id, hash, &tx);
+        }
+        if tx.code == 0 {
+            self.acknowledge(shared, node, operation, tx.height);
+        } else {
+            self.rejection = Some(format!("failed {}", tx.describe_failure()));
+            self.backlog.retain(|(other, _)| *other != operation);
         }
     }
 

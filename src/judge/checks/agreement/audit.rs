@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rangemap::RangeInclusiveSet;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::{AuditRequest, Header, Query};
+use trialnet_model::record::{AuditRequest, Header, PrunedAnswer, Query};
 use trialnet_model::{Capability, Invariant};
 
 use crate::check::CheckId;
-use crate::checks::agreement::conflicts::Conflicts;
+use crate::checks::agreement::facts::Facts;
+use crate::checks::agreement::history::{History, Served};
 use crate::checks::agreement::saved;
 use crate::checks::agreement::skipped::SkippedHeights;
+use crate::checks::agreement::table::MAX_ROWS;
 use crate::findings::DraftFinding;
 use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
@@ -26,6 +28,8 @@ const REREAD_BUDGET: [u64; 2] = [8000, 200];
 const MIN_REREAD: u64 = 10;
 /// The most heights in one request. A node's height is not trusted to be small.
 const MAX_REQUESTED: usize = 2000;
+/// The most heights of one kind that are read from a node before a step stops it.
+const MAX_BEFORE_STOP: usize = 200;
 /// The audit does not try to read a node that claims more unread heights in a row than this.
 const MAX_UNREAD: u64 = 1_000_000;
 /// A node that reports this many new heights in a row and no header has failed to serve blocks that it had.
@@ -44,6 +48,8 @@ struct Reported {
     withheld: RangeInclusiveSet<u64>,
     /// Whether a header above the first height has lacked the hash of its parent.
     lacks_parent: bool,
+    /// The heights that a process of the node had reached, and that were still unread when it exited.
+    unread_at_exit: RangeInclusiveSet<u64>,
 }
 
 impl Reported {
@@ -63,6 +69,7 @@ pub(super) struct Audit {
     last: Option<BTreeMap<(NodeId, Query), u64>>,
     /// The heights that have no block, and therefore no application state.
     pub(super) skipped: SkippedHeights,
+    history: History,
 }
 
 /// Returns the first height of this run. If the chain's initial height is unknown and its nodes may have a history,
@@ -135,8 +142,63 @@ impl Audit {
         }
     }
 
-    pub(super) fn mark_pruned(&mut self, node: NodeId, query: Query, below: u64) {
-        self.reported.entry((node, query)).or_default().pruned_below = below;
+    /// Records that `node` serves no height below `below`.
+    pub(super) fn mark_pruned(&mut self, view: &View, key: (NodeId, Query), below: u64, answer: &PrunedAnswer) {
+        let reported = self.reported.entry(key).or_default();
+        reported.pruned_below = below;
+        let has_served = reported.ever.first().is_some_and(|heights| *heights.start() < below);
+        self.history.on_boundary(view, key, below, answer, has_served);
+    }
+
+    /// Records that `node` lacks the blocks at `heights`, and returns the finding if it has lost one.
+    pub(super) fn mark_absent(
+        &mut self,
+        view: &View,
+        node: NodeId,
+        heights: &[u64],
+        detail: &str,
+    ) -> Option<DraftFinding> {
+        let Reported { ever, in_audit, .. } = self.reported.get(&(node, Query::Headers))?;
+        let served = Served { ever, in_audit };
+        self.history.on_absence(view, node, (heights, detail), served)
+    }
+
+    /// Notes the states that the process of `node`, which has just exited, can no longer report.
+    pub(super) fn mark_exit(&mut self, view: &View, node: NodeId) {
+        let (first, last) = (first_height(view), latest_height(view, node, Query::AppState));
+        if first > last {
+            return;
+        }
+        let reported = self.reported.entry((node, Query::AppState)).or_default();
+        let unread = reported.unread_ranges(first, last);
+        reported.unread_at_exit.extend(unread);
+    }
+
+    /// Returns what `node` must report before a step stops it: the newest unread heights up to its final height
+    /// `head`, and the first height, which shows whether it prunes.
+    pub(super) fn requests_before_stop(&self, view: &View, node: NodeId, head: u64) -> Vec<AuditRequest> {
+        let first = first_height(view);
+        let nothing = Reported::default();
+        let mut requests = Vec::new();
+        for query in [Query::AppState, Query::Headers] {
+            if head < first || !is_required(view, query) {
+                continue;
+            }
+            let reported = self.reported.get(&(node, query)).unwrap_or(&nothing);
+            let unread = reported.unread_ranges(first, head);
+            let newest_first = unread.iter().rev().flat_map(|range| range.clone().rev());
+            let mut heights: BTreeSet<u64> = newest_first.take(MAX_BEFORE_STOP).collect();
+            if reported.pruned_below <= first {
+                heights.insert(first);
+            }
+            requests.push(AuditRequest {
+                node: view.nodes[node].name().clone(),
+                query,
+                first,
+                heights: heights.into_iter().collect(),
+            });
+        }
+        requests
     }
 
     /// Fixes the heights to audit: those of the steps, and the later ones that all nodes have. A node that the
@@ -160,7 +222,7 @@ impl Audit {
         self.last.get_or_insert(last);
     }
 
-    pub(super) fn requests(&self, view: &View, conflicts: &Conflicts) -> Vec<AuditRequest> {
+    pub(super) fn requests(&self, view: &View, facts: &Facts) -> Vec<AuditRequest> {
         let audited = self
             .last
             .iter()
@@ -173,8 +235,12 @@ impl Audit {
         let requests = audited.filter(is_feasible).map(|(&(node_id, query), &last)| {
             let mut heights = self.unread(view, node_id, query, last);
             heights.extend(self.not_reread(view, node_id, query, last));
-            if heights.is_empty() && !self.is_compared(conflicts, node_id, query) {
+            if heights.is_empty() && !self.is_compared(facts, node_id, query) {
                 heights.insert(latest_height(view, node_id, query));
+            }
+            // A node that prunes shows that by moving its lowest height.
+            if self.history.describe_unproven_pruning(view, node_id, query).is_some() {
+                heights.insert(first_height(view));
             }
             AuditRequest {
                 node: view.nodes[node_id].name().clone(),
@@ -208,7 +274,7 @@ impl Audit {
 
     /// Whether a height from the end of the run was reported both by `node_id` and by another one, or there is no
     /// other. Without this, nodes that prune quickly could pass without any comparison.
-    fn is_compared(&self, conflicts: &Conflicts, node_id: NodeId, query: Query) -> bool {
+    fn is_compared(&self, facts: &Facts, node_id: NodeId, query: Query) -> bool {
         let others = self
             .last
             .iter()
@@ -218,11 +284,11 @@ impl Audit {
             return true;
         };
         let own = self.last.as_ref().map_or(0, |last| last[&(node_id, query)]);
-        conflicts.table(query).is_compared_from(node_id, own.min(highest))
+        facts.table(query).is_compared_from(node_id, own.min(highest))
     }
 
     /// Returns the obligations of one of the invariants about final blocks.
-    pub(super) fn obligations(&self, view: &View, conflicts: &Conflicts, invariant: Invariant) -> Obligations {
+    pub(super) fn obligations(&self, view: &View, facts: &Facts, invariant: Invariant) -> Obligations {
         let check = CheckId::Invariant(invariant);
         let query = if invariant == Invariant::AppState {
             Query::AppState
@@ -236,7 +302,7 @@ impl Audit {
             return Obligations::new(check, Vec::new());
         };
         let mut obligations = each_node(view, |node| match audited.get(&(node, query)) {
-            Some(last) => self.obligation_of(view, conflicts, invariant, (node, query), *last),
+            Some(last) => self.obligation_of(view, facts, invariant, (node, query), *last),
             None => Obligation::Waived(
                 view.faults
                     .why_left_down(&view.nodes, node)
@@ -248,7 +314,7 @@ impl Audit {
         let is_explained = obligations
             .iter()
             .any(|(_, obligation)| matches!(obligation, Obligation::Unchecked(_)));
-        if is_comparison && !is_explained && conflicts.table(query).count_compared(..) == 0 {
+        if is_comparison && !is_explained && facts.table(query).count_compared(..) == 0 {
             let draft = missing_data_draft(view, query, "no two nodes reported the same final height".to_owned());
             obligations = vec![(None, Obligation::unchecked(draft))];
         }
@@ -258,7 +324,7 @@ impl Audit {
     fn obligation_of(
         &self,
         view: &View,
-        conflicts: &Conflicts,
+        facts: &Facts,
         invariant: Invariant,
         (node, query): (NodeId, Query),
         last: u64,
@@ -275,14 +341,12 @@ impl Audit {
                 "{} could not be read, starting at {first}",
                 trialnet_model::count(missing.len() as u64, "height")
             ),
-            None if let Some(id) = self.find_damage_like_pruning(view, node, query) => {
-                format!("it lacks its oldest heights after \"{id}\", and no node without a disk fault prunes")
-            }
+            None if let Some(text) = self.history.describe_unproven_pruning(view, node, query) => text,
             None if invariant == Invariant::ParentLink && self.reported[&(node, query)].lacks_parent => {
                 "its headers lack the hash of their parent".to_owned()
             }
             None if !matches!(invariant, Invariant::Fork | Invariant::AppState)
-                || self.is_compared(conflicts, node, query) =>
+                || self.is_compared(facts, node, query) =>
             {
                 return Obligation::Evaluated;
             }
@@ -303,25 +367,6 @@ impl Audit {
         Obligation::unchecked(draft.on_node(node).at_height(missing.first().copied()))
     }
 
-    /// Returns the ID of a disk fault that may have damaged the heights which `node_id` seems to have pruned. The two
-    /// look alike, so only a node without such a fault shows that the chain prunes.
-    fn find_damage_like_pruning<'a>(&self, view: &'a View, node_id: NodeId, query: Query) -> Option<&'a str> {
-        let has_pruned = |node: NodeId| {
-            let reported = self.reported.get(&(node, query));
-            reported.is_some_and(|reported| reported.pruned_below > first_height(view))
-        };
-        let find_damage = |node: NodeId| {
-            view.faults.iter().find(|tracked| {
-                let loses_writes = tracked.impact().discards_writes || tracked.impact().blocks_writes;
-                loses_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
-            })
-        };
-        let damage = find_damage(node_id).filter(|_| has_pruned(node_id))?;
-        let undamaged = view.nodes.ids_where(|other| find_damage(other).is_none());
-        let is_alone = !undamaged.is_empty() && !undamaged.into_iter().any(has_pruned);
-        is_alone.then_some(&damage.fault().id)
-    }
-
     /// Describes the audited heights, such as `heights 1-212 (validator-2 pruned 1-150)`.
     fn describe_extent(&self, view: &View, invariant: Invariant, query: Query) -> String {
         let audited = || self.last.iter().flatten().filter(|((_, of), _)| *of == query);
@@ -336,6 +381,10 @@ impl Audit {
         }
         if let skipped @ 1.. = self.skipped.count(first, last) {
             extent = format!("{extent}, {skipped} without a block");
+        }
+        let unread = audited().flat_map(|(key, _)| self.reported[key].unread_at_exit.iter());
+        if let unread @ 1.. = unread.map(|heights| heights.end() - heights.start() + 1).sum::<u64>() {
+            extent = format!("{extent}, {unread} unread when a node stopped");
         }
         let pruning: Vec<_> = audited()
             .map(|(key, _)| (key.0, self.reported[key].pruned_below))
@@ -368,8 +417,14 @@ fn sample_heights(view: &View, query: Query, last: u64) -> BTreeSet<u64> {
     }
     let half = budget / 2;
     let newest = last - half + 1;
-    let spacing = (newest - first).div_ceil(half);
-    let older = std::iter::successors(Some(first), |height| height.checked_add(spacing));
+    let mut spacing = (newest - first).div_ceil(half);
+    let mut oldest = first;
+    // In a run this long, the ledger has kept only the multiples of a power of two.
+    if last - first >= MAX_ROWS as u64 {
+        spacing = spacing.checked_next_power_of_two().unwrap_or(spacing);
+        oldest = first.checked_next_multiple_of(spacing).unwrap_or(first);
+    }
+    let older = std::iter::successors(Some(oldest), |height| height.checked_add(spacing));
     older
         .take_while(|height| *height < newest)
         .chain(newest..=last)

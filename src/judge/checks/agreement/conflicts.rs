@@ -1,13 +1,15 @@
-//! Reports forks, diverging application states, and nodes that contradict their own earlier reports.
+//! Turns the conflicts in the ledger of facts, and broken parent links, into findings: decides which node is wrong,
+//! and when enough nodes have reported to say so.
 
 use std::collections::BTreeSet;
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::record::{Header, Query};
+use trialnet_model::record::Header;
 use trialnet_model::{Invariant, Ms};
 
 use crate::check::CheckId;
-use crate::checks::agreement::table::{AgreementTable, Conflict, Group, HashMatch};
+use crate::checks::agreement::facts::{Facts, Kind};
+use crate::checks::agreement::table::{AgreementTable, Conflict, Group};
 use crate::findings::{DraftFinding, FindingEntry};
 use crate::ledger::{Evaluation, Ledger};
 use crate::text::join_list;
@@ -36,82 +38,46 @@ struct ParentMismatch {
     faults: Vec<String>,
 }
 
-/// The block and application state hashes that the nodes reported, and the conflicts between them.
+/// The broken parent links, and which findings have been announced.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Conflicts {
-    pub(crate) blocks: AgreementTable,
-    pub(crate) states: AgreementTable,
+pub(super) struct Disputes {
     mismatches: Vec<ParentMismatch>,
-    /// Whether a conflicting hash was observed that [`Self::take_new`] has not returned as a finding yet.
+    /// Whether a conflict was observed that [`Facts::take_new`] has not returned as a finding yet.
     changed: bool,
-    /// The code and node of each finding that [`Self::take_new`] has already returned.
+    /// The code and node of each finding that [`Facts::take_new`] has already returned.
     announced: BTreeSet<(String, Option<NodeId>)>,
 }
 
-impl Conflicts {
-    /// Returns the table of the application states or of the block hashes.
-    pub(super) fn table(&self, query: Query) -> &AgreementTable {
-        if query == Query::AppState {
-            &self.states
-        } else {
-            &self.blocks
-        }
+impl Disputes {
+    pub(super) const fn mark_changed(&mut self) {
+        self.changed = true;
     }
 
+    pub(super) fn forget_parents(&mut self, node: NodeId) {
+        self.mismatches.retain(|link| link.node != node);
+    }
+}
+
+impl Facts {
     /// Whether [`Self::take_new`] has returned a finding.
     pub(crate) fn has_announced(&self) -> bool {
-        !self.announced.is_empty()
+        !self.disputes.announced.is_empty()
     }
 
-    /// Returns the lowest height for which the nodes have reported different hashes, or a wrong parent.
+    /// Returns the lowest height for which the nodes have reported different values, or a wrong parent.
     pub(super) fn lowest_disputed_height(&self) -> Option<u64> {
-        let conflicts = self
-            .blocks
-            .conflicts
-            .keys()
-            .chain(self.states.conflicts.keys())
-            .copied();
-        conflicts
-            .chain(self.mismatches.iter().map(|link| link.height - 1))
-            .min()
+        let mut heights: Vec<u64> = self.blocks.conflicts.keys().copied().collect();
+        heights.extend(self.states.conflicts.keys());
+        heights.extend(self.disputed_txs.values().map(|(_, height)| height));
+        heights.extend(self.disputes.mismatches.iter().map(|link| link.height - 1));
+        heights.into_iter().min()
     }
 
-    /// Discards the hashes that `node` has reported from `height` on, as far as a finding with `code` explains them.
-    /// Another block leads to another state, but another state justifies no other block.
-    pub(super) fn forget(&mut self, node: NodeId, height: u64, code: FindingCode) {
-        self.states.forget(node, height);
-        if code != FindingCode::SafetyAppState {
-            self.blocks.forget(node, height);
-            self.mismatches.retain(|link| link.node != node);
-        }
-    }
-
-    /// Checks the block hash that `node` reported for `height` against the other nodes and the node's earlier
-    /// reports.
-    pub(crate) fn compare_hash(
-        &mut self,
-        view: &View,
-        node: NodeId,
-        (height, hash): (u64, &str),
-        header: Option<&Header>,
-        ledger: &mut Ledger,
-    ) {
-        let result = self.blocks.insert(node, height, hash, header, view.run.now());
-        self.track_conflict(view, &result);
+    /// Checks that the parent of a `header` is the block that `node` has reported below it.
+    pub(super) fn check_parent(&mut self, view: &View, node: NodeId, header: &Header, ledger: &mut Ledger) {
+        let Header { height, ref hash, .. } = *header;
         let mut record =
             |invariant, evaluation| ledger.record(view, CheckId::Invariant(invariant), Some(node), evaluation);
-        if result == HashMatch::Agrees {
-            record(Invariant::Fork, Evaluation::Fine);
-        }
-        if let HashMatch::Changed { previous } = result {
-            let expected = format!("hash {previous}, as this node reported before");
-            let observed = format!("hash {hash}");
-            let draft = DraftFinding::new(FindingCode::SafetyHashChange, view.run.now(), expected, observed);
-            record(Invariant::HashChange, draft.on_node(node).at_height(height).into());
-        } else {
-            record(Invariant::HashChange, Evaluation::Fine);
-        }
-        let Some(header) = header else { return };
         // If the block holds evidence, that has a record of its own.
         record(Invariant::DoubleSign, Evaluation::Fine);
         record(Invariant::Coverage, Evaluation::Fine);
@@ -131,9 +97,9 @@ impl Conflicts {
         }
         if let Some(below) = self.blocks.hash_from(node, height - 1)
             && below != header.parent
-            && self.mismatches.len() < MAX_MISMATCHES
+            && self.disputes.mismatches.len() < MAX_MISMATCHES
         {
-            self.mismatches.push(ParentMismatch {
+            self.disputes.mismatches.push(ParentMismatch {
                 node,
                 height,
                 below: below.to_owned(),
@@ -141,47 +107,20 @@ impl Conflicts {
                 since: view.run.now(),
                 faults: view.faults.active_ids(),
             });
-            self.changed = true;
+            self.disputes.changed = true;
         } else {
             record(Invariant::ParentLink, Evaluation::Fine);
         }
     }
 
-    /// Compares the application hash that `node` reported after a height with those of the other nodes.
-    pub(crate) fn compare_state(&mut self, view: &View, node: NodeId, height: u64, hash: &str, ledger: &mut Ledger) {
-        let result = self.states.insert(node, height, hash, None, view.run.now());
-        self.track_conflict(view, &result);
-        if result == HashMatch::Agrees {
-            ledger.record(
-                view,
-                CheckId::Invariant(Invariant::AppState),
-                Some(node),
-                Evaluation::Fine,
-            );
-        }
-    }
-
-    /// Unless `result` is a match, marks a hash conflict as waiting to be reported and notes which faults are active.
-    fn track_conflict(&mut self, view: &View, result: &HashMatch) {
-        if *result == HashMatch::Agrees {
-            return;
-        }
-        self.changed = true;
-        let faults = view.faults.active_ids();
-        let Conflicts { blocks, states, .. } = self;
-        for conflict in blocks.conflicts.values_mut().chain(states.conflicts.values_mut()) {
-            conflict.faults.get_or_insert_with(|| faults.clone());
-        }
-    }
-
     /// Returns the findings about hash conflicts that have not been returned yet, once enough nodes have reported.
     pub(crate) fn take_new(&mut self, view: &View) -> Vec<FindingEntry> {
-        if !self.changed || !self.is_conflict_reportable(view) {
+        if !self.disputes.changed || !self.is_conflict_reportable(view) {
             return Vec::new();
         }
-        self.changed = false;
+        self.disputes.changed = false;
         let mut entries = self.findings(view);
-        let announced = &mut self.announced;
+        let announced = &mut self.disputes.announced;
         entries.retain(|entry| announced.insert((entry.draft.code.to_string(), entry.draft.node)));
         entries
     }
@@ -189,6 +128,9 @@ impl Conflicts {
     /// Whether a hash conflict can be reported: every reachable node has sent its hash for the disputed height, or the
     /// wait for those hashes has timed out.
     fn is_conflict_reportable(&self, view: &View) -> bool {
+        if view.run.closed().is_some() {
+            return true;
+        }
         let is_missing = |node: NodeId, conflict: &Conflict| {
             view.exemptions().of_rpc(node).is_none()
                 && !conflict.groups.iter().any(|group| group.members.contains(node))
@@ -211,50 +153,61 @@ impl Conflicts {
         let is_decided = |link: &ParentMismatch| {
             view.run.now() > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2
         };
-        self.conflicts().any(is_due) || self.parent_mismatches().any(is_decided)
+        // Different results usually follow from different states, which are read later and say more.
+        let is_overdue = |conflict: &Conflict| view.run.now() > conflict_deadline(conflict);
+        self.hash_conflicts().any(is_due)
+            || conflicts_between_nodes(&self.transactions).any(is_overdue)
+            || self.parent_mismatches().any(is_decided)
     }
 
     /// Returns the next time at which a hash conflict is reported even if some nodes' hashes are missing; `None` if no
     /// conflict is waiting to be reported.
     pub(crate) fn deadline(&self, view: &View) -> Option<Ms> {
-        let conflicts = self.conflicts().map(conflict_deadline);
+        let conflicts = self.hash_conflicts().chain(conflicts_between_nodes(&self.transactions));
+        let conflicts = conflicts.map(conflict_deadline);
         let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);
         let due = conflicts.chain(links).filter(|due| *due >= view.run.now()).min();
-        due.filter(|_| self.changed)
+        due.filter(|_| self.disputes.changed)
     }
 
-    fn conflicts(&self) -> impl Iterator<Item = &Conflict> {
-        let tables = [&self.blocks, &self.states].into_iter();
-        let conflicts = tables.flat_map(|table| table.conflicts.values());
-        conflicts.filter(|conflict| conflict.is_between_nodes())
+    fn hash_conflicts(&self) -> impl Iterator<Item = &Conflict> {
+        conflicts_between_nodes(&self.blocks).chain(conflicts_between_nodes(&self.states))
     }
 
     /// Returns the headers whose parent hash is wrong, except where a fork at the previous height explains the
     /// mismatch.
     fn parent_mismatches(&self) -> impl Iterator<Item = &ParentMismatch> {
         let undisputed = |link: &&ParentMismatch| !self.blocks.conflicts.contains_key(&(link.height - 1));
-        self.mismatches.iter().filter(undisputed)
+        self.disputes.mismatches.iter().filter(undisputed)
     }
 
-    /// Derives the findings about forks, diverging application states and wrong parent hashes: one per code and node.
+    /// Derives the findings about conflicts between nodes and about wrong parent hashes: one per code and node.
     pub(crate) fn findings(&self, view: &View) -> Vec<FindingEntry> {
-        let invariants = [Invariant::Fork, Invariant::AppState, Invariant::ParentLink].into_iter();
-        invariants
-            .flat_map(|invariant| self.findings_of(view, invariant))
+        let checks = [
+            CheckId::Invariant(Invariant::Fork),
+            CheckId::Invariant(Invariant::AppState),
+            CheckId::Invariant(Invariant::ParentLink),
+            CheckId::TRANSACTIONS,
+        ];
+        checks
+            .into_iter()
+            .flat_map(|check| self.findings_of(view, check))
             .collect()
     }
 
-    /// Returns those of [`Self::findings`] that violate `invariant`.
-    pub(super) fn findings_of(&self, view: &View, invariant: Invariant) -> Vec<FindingEntry> {
+    /// Returns those of [`Self::findings`] that violate `check`.
+    pub(crate) fn findings_of(&self, view: &View, check: CheckId) -> Vec<FindingEntry> {
         let mut log = Vec::new();
-        let Conflicts { blocks, states, .. } = self;
-        match invariant {
-            _ if view.run.is_disabled(invariant) => {}
-            Invariant::Fork => self.add_conflict_findings(view, blocks, FindingCode::SafetyFork, "block", &mut log),
-            Invariant::AppState => {
-                self.add_conflict_findings(view, states, FindingCode::SafetyAppState, "application state", &mut log);
+        match check {
+            CheckId::Invariant(invariant) if view.run.is_disabled(invariant) => {}
+            CheckId::Invariant(Invariant::Fork) => {
+                self.add_conflict_findings(view, &self.blocks, Kind::Block, &mut log)
             }
-            Invariant::ParentLink => self.add_mismatch_findings(&mut log),
+            CheckId::Invariant(Invariant::AppState) => {
+                self.add_conflict_findings(view, &self.states, Kind::State, &mut log);
+            }
+            CheckId::Invariant(Invariant::ParentLink) => self.add_mismatch_findings(&mut log),
+            CheckId::TRANSACTIONS => self.add_conflict_findings(view, &self.transactions, Kind::Transaction, &mut log),
             _ => {}
         }
         log
@@ -271,15 +224,9 @@ impl Conflicts {
     }
 
     /// Adds a finding to `log` for each node that disagrees with the majority, or one without a node for a tie that
-    /// nothing breaks. `item` is "block" or "application state".
-    fn add_conflict_findings(
-        &self,
-        view: &View,
-        table: &AgreementTable,
-        code: FindingCode,
-        item: &str,
-        log: &mut Vec<FindingEntry>,
-    ) {
+    /// nothing breaks.
+    fn add_conflict_findings(&self, view: &View, table: &AgreementTable, kind: Kind, log: &mut Vec<FindingEntry>) {
+        let (_, code) = kind.conflict();
         let conflicts = table
             .conflicts
             .iter()
@@ -289,9 +236,13 @@ impl Conflicts {
         let minorities = clear.flat_map(|(_, conflict)| conflict.split_majority(&BTreeSet::new()).1);
         let mut suspects: BTreeSet<NodeId> = minorities.flat_map(|group| group.members.iter()).collect();
         suspects.extend(self.parent_mismatches().map(|link| link.node));
-        for (height, conflict) in conflicts {
+        let mut disputed: Vec<_> = conflicts
+            .map(|(key, conflict)| (self.locate(kind, *key), conflict))
+            .collect();
+        disputed.sort_by_key(|((height, _), _)| *height);
+        for ((height, requirement), conflict) in disputed {
             let (majority, others) = conflict.split_majority(&suspects);
-            let expected = format!("one {item} per height: {}", self.describe_group(view, majority));
+            let expected = format!("{requirement}: {}", self.describe_group(view, majority));
             for group in others {
                 let draft = DraftFinding::new(code, conflict.since, &expected, self.describe_group(view, group));
                 let blamed = match group.rank(&suspects) < majority.rank(&suspects) {
@@ -300,12 +251,23 @@ impl Conflicts {
                 };
                 for node in blamed {
                     let faults = conflict.faults.clone().unwrap_or_default();
-                    FindingEntry::new(draft.clone().on_node(node).at_height(*height), faults).merge_into(log);
+                    FindingEntry::new(draft.clone().on_node(node).at_height(height), faults).merge_into(log);
                 }
             }
         }
         if let Some(entry) = log.last_mut() {
             entry.repeats += table.overflow;
+        }
+    }
+
+    /// Returns the height of the conflict with this `key`, and what the nodes must agree on.
+    fn locate(&self, kind: Kind, key: u64) -> (u64, String) {
+        match kind {
+            Kind::Block => (key, "one block per height".to_owned()),
+            Kind::Transaction if let Some((name, height)) = self.disputed_txs.get(&key) => {
+                (*height, format!("one result for {name}"))
+            }
+            _ => (key, "one application state per height".to_owned()),
         }
     }
 
@@ -320,6 +282,10 @@ impl Conflicts {
         }));
         text
     }
+}
+
+fn conflicts_between_nodes(table: &AgreementTable) -> impl Iterator<Item = &Conflict> {
+    table.conflicts.values().filter(|conflict| conflict.is_between_nodes())
 }
 
 /// Returns the nodes of a minority that get a finding. A twin is Byzantine on purpose, so it gets one only if the group

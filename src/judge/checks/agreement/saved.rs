@@ -8,7 +8,7 @@ use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::record::Query;
 
 use crate::check::CheckId;
-use crate::checks::agreement::conflicts::Conflicts;
+use crate::checks::agreement::facts::Facts;
 use crate::findings::DraftFinding;
 use crate::ledger::Ledger;
 use crate::view::View;
@@ -65,11 +65,11 @@ pub(super) fn compare(view: &View, node: NodeId, query: Query, (height, hash): (
 }
 
 /// Returns a sample of the final hashes that a quorum has reached, including those that this run has inherited.
-pub(crate) fn select_for_saving(view: &View, conflicts: &Conflicts) -> SavedHashes {
+pub(crate) fn select_for_saving(view: &View, facts: &Facts) -> SavedHashes {
     let select = |query| {
         let inherited = saved_hashes(view, query).iter();
         let mut all: BTreeMap<_, _> = inherited.map(|(height, hash)| (*height, hash.as_str())).collect();
-        all.extend(conflicts.table(query).undisputed(view.chain.quorum_height()));
+        all.extend(facts.table(query).undisputed(view.chain.quorum_height()));
         sample(&all.into_iter().collect::<Vec<_>>(), MAX_SAVED)
             .map(|(height, hash)| (*height, (*hash).to_owned()))
             .collect()

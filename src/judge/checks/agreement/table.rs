@@ -1,7 +1,7 @@
-//! Compares the hashes that nodes report for each height.
+//! Stores the values that nodes report for each key, such as the hash at each height.
 //!
-//! While the nodes agree, only one hash and one bit per node are stored for each height. Full headers are kept only for
-//! recent heights.
+//! While the nodes agree, only one value and one bit per node are stored for each key. Full headers are kept only for
+//! recent heights. In a very long run, only evenly spaced older heights are kept.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +12,11 @@ use trialnet_model::record::Header;
 
 use crate::view::nodes::NodeId;
 
-/// The number of recent heights whose headers are kept. Hashes are kept for all heights.
+/// The number of recent heights whose headers are kept.
 const KEEP_HEADERS: u64 = 1000;
+
+/// The most rows of a table. At this number, it keeps the highest half, and at most half as many of the others.
+pub(crate) const MAX_ROWS: usize = 200_000;
 
 /// The number of conflicting heights that are kept with full evidence. Further conflicts are only counted.
 const KEEP_CONFLICTS: usize = 64;
@@ -110,7 +113,7 @@ pub(crate) enum HashMatch {
     },
 }
 
-/// The block hashes, or the application state hashes, that the nodes reported for each height.
+/// The values of one kind that the nodes reported for each key, which is a height for blocks and states.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AgreementTable {
     /// By height: the first hash that was reported, and every node that reported the height, even with another hash.
@@ -119,6 +122,10 @@ pub(crate) struct AgreementTable {
     pub(crate) conflicts: BTreeMap<u64, Conflict>,
     /// The number of conflicting hashes that were counted but not stored, because [`KEEP_CONFLICTS`] was reached.
     pub(crate) overflow: u64,
+    /// The height below which only some rows are kept.
+    thinned_below: u64,
+    /// How many of the heights below `thinned_below` two nodes had reported when their rows were thinned out.
+    thinned_compared: u64,
 }
 
 impl AgreementTable {
@@ -135,6 +142,9 @@ impl AgreementTable {
             let comparison = conflict.insert(node, hash, header);
             self.mark_reported(node, height);
             return comparison;
+        }
+        if self.rows.len() >= MAX_ROWS {
+            self.thin_out();
         }
         if !self.rows.contains_key(&height)
             && let Some(old) = height.checked_sub(KEEP_HEADERS).and_then(|old| self.rows.get_mut(&old))
@@ -163,6 +173,25 @@ impl AgreementTable {
             self.overflow += 1;
         }
         previous.map_or(HashMatch::Differs, |previous| HashMatch::Changed { previous })
+    }
+
+    /// Removes the lower half of the rows, except those with a conflict and the multiples of a power of two.
+    fn thin_out(&mut self) {
+        let Some(&middle) = self.rows.keys().nth(MAX_ROWS / 2) else {
+            return;
+        };
+        if middle > self.thinned_below {
+            let rows = self.rows.range(self.thinned_below..middle);
+            self.thinned_compared += rows.filter(|(_, row)| row.members.len() >= 2).count() as u64;
+            self.thinned_below = middle;
+        }
+        let mut spacing = 1;
+        while self.rows.len() > MAX_ROWS / 4 * 3 {
+            spacing *= 2;
+            self.rows.retain(|height, _| {
+                *height >= middle || height.is_multiple_of(spacing) || self.conflicts.contains_key(height)
+            });
+        }
     }
 
     /// Discards the hashes that `node` has reported from the height `first` on. A conflict ends if the other nodes
@@ -219,10 +248,13 @@ impl AgreementTable {
         self.rows.get(&height).map_or(0, |row| row.members.len())
     }
 
-    /// Counts the heights in a range that at least two nodes reported.
+    /// Counts the heights that at least two nodes reported, in a range that begins no later than the run.
     pub(crate) fn count_compared(&self, heights: impl RangeBounds<u64>) -> u64 {
-        let rows = self.rows.range(heights);
-        rows.filter(|(_, row)| row.members.len() >= 2).count() as u64
+        let rows = self
+            .rows
+            .range(heights)
+            .filter(|(height, _)| **height >= self.thinned_below);
+        self.thinned_compared + rows.filter(|(_, row)| row.members.len() >= 2).count() as u64
     }
 
     /// Whether `node` and another node have both reported some height from `from` on.

@@ -19,6 +19,7 @@ fn settled_without_states(plan: &Plan, stalled: Option<usize>) -> Sim {
 
 fn prune_states(sim: &mut Sim, i: usize, below: u64) {
     sim.push(Record::Pruned {
+        answer: PrunedAnswer::NotFound,
         node: names(&[i]).concat(),
         query: Query::AppState,
         below,

@@ -1,5 +1,8 @@
 //! Counts the successful transactions in a load's blocks. Where a block's results are unknown, the sample decides.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
 use trialnet_model::record::load::{BlockResults, Latencies, SAMPLE_RATE};
 use trialnet_model::{Load, Ms};
 
@@ -86,7 +89,44 @@ impl Commits {
     }
 }
 
+/// How many of a load's transactions each block holds, whatever their results.
+pub(crate) struct CommitsByHeight {
+    /// The transactions that were seen in each block that has any.
+    pub(crate) by_height: BTreeMap<u64, u64>,
+    /// How many transactions each of them stands for: 1 if the blocks were read, and more for a sample.
+    pub(crate) spacing: u64,
+}
+
+impl CommitsByHeight {
+    /// Estimates the number of transactions in the blocks at these `heights`, which must not be empty.
+    pub(crate) fn count(&self, heights: RangeInclusive<u64>) -> u64 {
+        let seen: u64 = self.by_height.range(heights).map(|(_, count)| count).sum();
+        seen.saturating_mul(self.spacing)
+    }
+}
+
+/// Returns how many of a node's transactions the engine sends for each one that it looks up.
+fn sample_spacing(load: &Load) -> u64 {
+    (load.rate / SAMPLE_RATE).ceil() as u64
+}
+
 impl LoadTrack {
+    /// Returns the transactions of `load` in each block, from the blocks' lists or else from the sample.
+    pub(crate) fn commits_by_height(&self, load: &Load) -> CommitsByHeight {
+        if self.included == 0 {
+            let sampled = self.sample_results.iter();
+            return CommitsByHeight {
+                by_height: sampled.map(|(height, results)| (*height, results.count())).collect(),
+                spacing: sample_spacing(load),
+            };
+        }
+        let blocks = self.blocks.iter().filter(|block| block.included() > 0);
+        CommitsByHeight {
+            by_height: blocks.map(|block| (block.height, block.included())).collect(),
+            spacing: 1,
+        }
+    }
+
     /// Adds up the transactions of `load` in some of its blocks.
     pub(super) fn count_commits<'a>(&self, load: &Load, blocks: impl Iterator<Item = &'a Block> + Clone) -> Commits {
         let (unknown, known): (Vec<&Block>, Vec<&Block>) = blocks.clone().partition(|block| block.results.is_unknown);
@@ -101,8 +141,7 @@ impl LoadTrack {
 
     /// Returns the results of the lookups in these blocks, if they represent all of the blocks.
     fn find_sample(&self, load: &Load, blocks: &[&Block]) -> Option<SampleResults> {
-        // The engine looks up one in this many of each node's transactions.
-        let spacing = (load.rate / SAMPLE_RATE).ceil() as u64;
+        let spacing = sample_spacing(load);
         let max_unsampled = spacing * (load.nodes.len() as u64 + 1);
         let mut total = SampleResults::default();
         let mut unsampled = 0;

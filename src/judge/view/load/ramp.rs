@@ -1,9 +1,10 @@
 //! Finds the highest rate of a ramp with which the chain has kept up.
 
 use trialnet_model::Ms;
-use trialnet_model::record::load::{LoadPeriod, RampReport};
+use trialnet_model::record::load::{Limit, LoadPeriod, RampReport};
 
 use crate::excuses::starvation::Starvation;
+use crate::view::faults::track::FaultTrack;
 use crate::view::load::rates::{EDGE_TRANSACTIONS, LoadView, is_tolerable};
 use crate::view::series::seconds;
 
@@ -14,7 +15,8 @@ const WARM_UP_DIVISOR: u64 = 5;
 const PRECISION: f64 = 1.03;
 
 impl LoadView<'_> {
-    /// Returns the stages of a ramp whose commits are known, up to the first that lost more than the tolerance.
+    /// Returns the stages of a ramp whose commits are known, up to the first that lost more than the tolerance
+    /// without a fault.
     pub(crate) fn ramp_stages(&self, starvation: &Starvation) -> Vec<LoadPeriod> {
         let mut periods = Vec::new();
         for (number, stage) in (1..).zip(self.load.stages()) {
@@ -26,14 +28,40 @@ impl LoadView<'_> {
             let period = self.summarize(starvation, format!("stage {number}"), from, to);
             let Some(committed) = period.committed else { break };
             let duration = seconds(to.since(from));
-            let is_last = !is_tolerable((stage.rate - committed) * duration, stage.rate * duration);
-            let limit = is_last.then(|| self.find_largest_loss(starvation, from, to).1);
+            let limit = if is_tolerable((stage.rate - committed) * duration, stage.rate * duration) {
+                None
+            } else if self.find_disturbance(from, to).is_some() {
+                Some(Limit::Fault)
+            } else {
+                Some(self.find_largest_loss(starvation, from, to).1)
+            };
             periods.push(LoadPeriod { limit, ..period });
-            if is_last {
+            if is_capacity(limit) {
                 break;
             }
         }
         periods
+    }
+
+    /// Returns a fault that was in effect between two times, and that is not a condition of the whole ramp. A fault
+    /// that keeps one of the load's nodes from responding never is, because that node's share is not sent elsewhere.
+    pub(crate) fn find_disturbance(&self, from: Ms, to: Ms) -> Option<&FaultTrack> {
+        let nodes = self.view.nodes.ids_of(&self.load.nodes);
+        self.view.faults.iter().find(|tracked| {
+            let Some(planned) = tracked.planned() else {
+                return false;
+            };
+            let end = tracked.recovered().or(tracked.gated());
+            let blocks_load =
+                tracked.impact().explains_rpc_failure && tracked.targets().iter().any(|node| nodes.contains(node));
+            planned < to && end.is_none_or(|end| end > from) && (planned > self.start || blocks_load)
+        })
+    }
+
+    /// Whether the load is a ramp, and the chain has not kept up with one of its stages.
+    pub(crate) fn has_found_limit(&self, starvation: &Starvation) -> bool {
+        let stages = self.ramp_stages(starvation);
+        !self.load.ramp.is_empty() && stages.last().is_some_and(|stage| is_capacity(stage.limit))
     }
 
     /// Returns the result of the load so far; `None` unless it is a ramp.
@@ -49,10 +77,21 @@ impl LoadView<'_> {
             stage.limit.is_none() && **rate <= capacity * PRECISION + slack
         };
         let sustained = stages.iter().zip(&self.load.ramp).rfind(is_sustained);
+        // If a fault has disturbed a stage above the last one that kept up, the chain may sustain that rate too.
+        let mut failed = stages.iter().rev().map_while(|stage| stage.limit);
+        let limit = match failed.clone().any(|limit| limit == Limit::Fault) {
+            true => Some(Limit::Fault),
+            false => failed.next(),
+        };
         Some(RampReport {
             load: self.load.id.clone(),
             sustained: sustained.map(|(_, rate)| *rate),
-            limit: stages.last().and_then(|stage| stage.limit),
+            limit,
         })
     }
+}
+
+/// Whether a stage with this `limit` shows that no higher rate can be sustained.
+fn is_capacity(limit: Option<Limit>) -> bool {
+    limit.is_some_and(|limit| limit != Limit::Fault)
 }

@@ -51,7 +51,7 @@ impl Undecided {
 
 /// A load that has begun.
 pub(crate) struct LoadView<'a> {
-    view: &'a View,
+    pub(super) view: &'a View,
     pub(super) load: &'a Load,
     step: &'a StepTrack,
     pub(super) start: Ms,

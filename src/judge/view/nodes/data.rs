@@ -1,5 +1,8 @@
 //! Which of its blocks a node must still have.
 
+use std::ops::RangeInclusive;
+
+use rangemap::RangeInclusiveSet;
 use trialnet_model::Ms;
 use trialnet_model::record::Sample;
 
@@ -10,8 +13,13 @@ pub(crate) struct Data {
     floor: u64,
     /// When the data was last removed or corrupted; 0 if never.
     wiped: Ms,
-    /// An upper bound for the heights whose data a step has removed or damaged.
-    wiped_height: u64,
+    /// The heights whose blocks and transactions the node need no longer have.
+    withdrawn: RangeInclusiveSet<u64>,
+    /// After a step that may have rolled the node back, until the node reports its height: an upper bound for its
+    /// height before that step.
+    rollback_from: Option<u64>,
+    /// Whether a step has removed, replaced or damaged any of the data.
+    was_changed: bool,
     corruption: Corruption,
 }
 
@@ -43,8 +51,18 @@ impl Data {
         self.wiped
     }
 
-    pub(crate) const fn wiped_height(&self) -> u64 {
-        self.wiped_height
+    pub(crate) const fn was_changed(&self) -> bool {
+        self.was_changed
+    }
+
+    /// Whether the node need no longer have the block and the transactions at `height`.
+    pub(crate) fn is_withdrawn(&self, height: u64) -> bool {
+        self.withdrawn.contains(&height) || self.rollback_from.is_some_and(|highest| height <= highest)
+    }
+
+    /// Whether any height [is withdrawn](Self::is_withdrawn).
+    pub(crate) fn has_withdrawn(&self) -> bool {
+        !self.withdrawn.is_empty() || self.rollback_from.is_some()
     }
 
     /// Whether the node was started on corrupted files, and has not reported a block since.
@@ -58,9 +76,25 @@ impl Data {
         self.floor = kept;
     }
 
-    /// Records that the node may no longer have the transactions up to `height`.
-    pub(in crate::view) fn mark_lost_up_to(&mut self, height: u64) {
-        self.wiped_height = self.wiped_height.max(height);
+    /// Records that the node need no longer have these `heights`.
+    pub(in crate::view) fn withdraw(&mut self, heights: RangeInclusive<u64>) {
+        if !heights.is_empty() {
+            self.withdrawn.insert(heights);
+        }
+    }
+
+    /// Records that the node may have lost any of its data at the time `at`, when its height was at most `highest`.
+    pub(in crate::view) fn on_wipe(&mut self, at: Ms, highest: u64) {
+        self.lower_floor(at, 0);
+        self.was_changed = true;
+        self.withdraw(0..=highest);
+    }
+
+    /// Like [`Self::on_wipe`], but the node keeps its data up to the height that it reports next.
+    pub(in crate::view) fn on_rollback(&mut self, at: Ms, highest: u64) {
+        self.lower_floor(at, 0);
+        self.was_changed = true;
+        self.rollback_from = Some(highest);
     }
 
     pub(in crate::view) fn raise_floor(&mut self, sample: &Sample) {
@@ -80,8 +114,17 @@ impl Data {
     }
 
     pub(super) fn on_sample(&mut self, sample: &Sample) {
-        if self.is_starting_corrupted() && sample.height > 0 {
+        // A node may report no block while it loads its data.
+        if sample.height == 0 {
+            return;
+        }
+        if self.is_starting_corrupted() {
             self.corruption = Corruption::No;
+        }
+        if sample.sent >= self.wiped
+            && let Some(highest) = self.rollback_from.take()
+        {
+            self.withdraw(sample.height.saturating_add(1)..=highest);
         }
     }
 }

@@ -1,0 +1,85 @@
+//! Records the results that nodes report for final transactions, so that the judge can compare them.
+
+use std::collections::BTreeMap;
+
+use trialnet_chain::rpc::{Committed, Rpc};
+use trialnet_model::NodeName;
+use trialnet_model::record::Record;
+use trialnet_model::record::tx::TxResult;
+
+use super::txs::Commit;
+use crate::network::Network;
+use crate::tx_results::{digest, is_final};
+
+/// How many commits of each kind a node is asked for: the newest, evenly spaced older ones, and failed ones.
+const SAMPLE_SIZE: usize = 10;
+
+pub(super) fn to_result(hash: &str, tx: &Committed) -> TxResult {
+    TxResult {
+        hash: hash.to_owned(),
+        height: tx.height,
+        code: tx.code,
+    }
+}
+
+/// Records the final result that `node` has reported for a transaction of the load `id`, and keeps it for the audit.
+pub(crate) fn record_load_commit(network: &Network, node: &NodeName, id: &str, hash: &str, tx: &Committed) {
+    let commit = Commit {
+        id: id.to_owned(),
+        result: to_result(hash, tx),
+    };
+    record_results(network, node, vec![commit.clone()]);
+    network.txs.add_load_commit(node, commit);
+}
+
+/// Records `commits` as the results that `node` has reported.
+pub(super) fn record_results(network: &Network, node: &NodeName, commits: Vec<Commit>) {
+    let mut by_step: BTreeMap<String, Vec<TxResult>> = BTreeMap::new();
+    for commit in commits {
+        by_step.entry(commit.id).or_default().push(commit.result);
+    }
+    for (id, results) in by_step {
+        let node = node.clone();
+        network.engine.record(Record::TxResults { id, node, results });
+    }
+}
+
+/// Asks `node` for a sample of the loads' commits, whichever node has reported them, and records its results.
+pub(crate) async fn record_sampled_results(network: &Network, node: &NodeName) {
+    let rpc = &network.rpc[node];
+    let mut found = Vec::new();
+    for Commit { id, result } in select_sample(&network.txs.all_load_commits()) {
+        let tx = match rpc.tx(&result.hash).await {
+            Ok(Some(tx)) if is_final(network, &tx) => tx,
+            // Each further lookup would wait for its timeout too.
+            Err(error) if !error.is_answer() => break,
+            // Only the node that has reported a commit must still find it.
+            _ => continue,
+        };
+        if tx.height == result.height || !is_listed(rpc, &result.hash, result.height).await {
+            let result = to_result(&result.hash, &tx);
+            found.push(Commit { id, result });
+        }
+    }
+    record_results(network, node, found);
+}
+
+/// Whether the node's block at `height` lists the transaction `hash`. A chain may include the same bytes twice, and
+/// its index then names only one of the blocks.
+pub(super) async fn is_listed(rpc: &Rpc, hash: &str, height: u64) -> bool {
+    let block = rpc.block_txs(height).await;
+    block.is_ok_and(|block| block.txs.iter().any(|listed| digest(listed) == digest(hash)))
+}
+
+/// Selects from `commits`, which are in order of height, those that every node is asked for.
+fn select_sample(commits: &[Commit]) -> Vec<Commit> {
+    let (older, newest) = commits.split_at(commits.len().saturating_sub(SAMPLE_SIZE));
+    let spacing = older.len().div_ceil(SAMPLE_SIZE).max(1);
+    let mut sample: Vec<Commit> = older.iter().step_by(spacing).chain(newest).cloned().collect();
+    for failed in older.iter().filter(|commit| commit.result.code != 0).take(SAMPLE_SIZE) {
+        if !sample.contains(failed) {
+            sample.push(failed.clone());
+        }
+    }
+    sample
+}

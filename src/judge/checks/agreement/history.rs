@@ -1,0 +1,146 @@
+//! Decides why a node no longer serves heights that it has served: it has pruned them, or it has lost them.
+//!
+//! Pruning removes only the oldest heights, so a hole is a loss. Damage to the oldest heights looks like pruning, so
+//! their absence needs further evidence if it follows a restart or a disk fault, or if the node answers with an error.
+
+use std::collections::BTreeMap;
+
+use rangemap::RangeInclusiveSet;
+use trialnet_model::codes::FindingCode;
+use trialnet_model::record::{PrunedAnswer, Query};
+use trialnet_model::{Ms, count};
+
+use crate::findings::DraftFinding;
+use crate::view::View;
+use crate::view::nodes::NodeId;
+
+/// For how long a block must be absent to count as lost. A node may fail single requests, or still load its index.
+const LOSS_CONFIRMATION: Ms = Ms::secs(5);
+
+/// The heights that each node lacks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    boundaries: BTreeMap<(NodeId, Query), Boundary>,
+    /// Since when each node has lacked each block during the closing audit.
+    absent_since: BTreeMap<(NodeId, u64), Ms>,
+}
+
+/// The lowest height that a node serves.
+#[derive(Clone, Debug)]
+struct Boundary {
+    below: u64,
+    answer: PrunedAnswer,
+    /// When the process that gave the answer was started.
+    process: Ms,
+    /// Whether the node's own answers show that it prunes, or that it need not have the lower heights.
+    is_proven: bool,
+    /// Whether a restart or a disk fault may have damaged the lower heights.
+    may_be_damaged: bool,
+}
+
+/// The heights for which a node has returned a header.
+#[derive(Clone, Copy)]
+pub(super) struct Served<'a> {
+    pub(super) ever: &'a RangeInclusiveSet<u64>,
+    pub(super) in_audit: &'a RangeInclusiveSet<u64>,
+}
+
+impl History {
+    /// Records that `node` serves no height below `below`. `has_served` says whether it has served one in this run.
+    pub(super) fn on_boundary(
+        &mut self,
+        view: &View,
+        (node, query): (NodeId, Query),
+        below: u64,
+        answer: &PrunedAnswer,
+        has_served: bool,
+    ) {
+        let process = view.nodes[node].process();
+        let has_disk_fault = view.faults.iter().any(|tracked| {
+            let loses_writes = tracked.impact().discards_writes || tracked.impact().blocks_writes;
+            loses_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
+        });
+        let may_be_damaged = has_disk_fault || process.start_height() >= below.saturating_sub(1).max(1);
+        // Damage does not follow the chain's tip.
+        let was_seen_to_prune = self.boundaries.get(&(node, query)).is_some_and(|previous| {
+            previous.is_proven || previous.process == process.started_at() && previous.below < below
+        });
+        let is_stated = match answer {
+            PrunedAnswer::Declared => true,
+            PrunedAnswer::NotFound => !may_be_damaged,
+            PrunedAnswer::Error(_) => false,
+        };
+        let boundary = Boundary {
+            below,
+            answer: answer.clone(),
+            process: process.started_at(),
+            is_proven: is_stated || was_seen_to_prune || !has_served || view.nodes[node].data().was_changed(),
+            may_be_damaged,
+        };
+        self.boundaries.insert((node, query), boundary);
+    }
+
+    /// Describes the oldest heights that `node` lacks, unless it has been shown to prune them.
+    pub(super) fn describe_unproven_pruning(&self, view: &View, node: NodeId, query: Query) -> Option<String> {
+        let own = self.boundaries.get(&(node, query))?;
+        if own.is_proven {
+            return None;
+        }
+        for (&(other, of), boundary) in &self.boundaries {
+            let is_witness = other != node && of == query && (boundary.is_proven || !boundary.may_be_damaged);
+            // The nodes are not asked at the same height.
+            if is_witness && boundary.below.saturating_add(view.run.plan().invariants.max_lag) >= own.below {
+                return None;
+            }
+        }
+        let mut text = format!(
+            "it no longer serves the heights below {}, and nothing shows that it prunes them",
+            own.below
+        );
+        if let PrunedAnswer::Error(error) = &own.answer {
+            text = format!("{text}: {error}");
+        }
+        Some(text)
+    }
+
+    /// Records that `node` lacks the blocks at `heights` during the closing audit. Returns the finding once it has
+    /// lost one. `detail` is the node's answer.
+    pub(super) fn on_absence(
+        &mut self,
+        view: &View,
+        node: NodeId,
+        (heights, detail): (&[u64], &str),
+        served: Served<'_>,
+    ) -> Option<DraftFinding> {
+        let now = view.run.now();
+        // A node that cannot write may have served a block from its memory.
+        let could_not_write = view.faults.iter().any(|tracked| {
+            tracked.impact().blocks_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
+        });
+        if could_not_write {
+            return None;
+        }
+        // Only the heights between two that the node serves now are a hole.
+        let between = *served.in_audit.first()?.start()..*served.in_audit.last()?.end();
+        let confirmation = LOSS_CONFIRMATION.min(Ms(view.run.plan().timeouts.settle.0 / 2));
+        let mut lost = Vec::new();
+        for &height in heights {
+            let is_owed = served.ever.contains(&height) && !view.nodes[node].data().is_withdrawn(height);
+            if !is_owed || !between.contains(&height) {
+                continue;
+            }
+            let since = *self.absent_since.entry((node, height)).or_insert(now);
+            if now.since(since) >= confirmation {
+                lost.push(height);
+            }
+        }
+        let (&first, &last) = (lost.first()?, lost.last()?);
+        let expected = "the node serves the blocks that it has served before";
+        let observed = format!(
+            "it lacks {} from height {first} to {last}, but serves older and newer ones: {detail}",
+            count(lost.len(), "block")
+        );
+        let draft = DraftFinding::new(FindingCode::SafetyHistoryLost, now, expected, observed);
+        Some(draft.on_node(node).at_height(first))
+    }
+}

@@ -1,0 +1,139 @@
+//! An accepted transaction is owed a commit.
+
+use trialnet_model::record::tx::UncommittedTx;
+
+use super::load_rates::{LoadSim, accepted, failed, load_plan};
+use super::*;
+use crate::Debt;
+
+/// Returns a transaction that node 0 accepts now.
+fn accept(sim: &Sim) -> UncommittedTx {
+    UncommittedTx {
+        hash: "AB".to_owned(),
+        node: names(&[0]).concat(),
+        accepted: Ms(sim.at),
+        height: sim.tip,
+        error: None,
+    }
+}
+
+fn tx_plan() -> Plan {
+    let mut plan = plan(4);
+    let tx = Tx {
+        id: "t".to_owned(),
+        body: TxBody::Raw("a=1".to_owned()),
+        node: names(&[0]).concat(),
+    };
+    plan.step(Some("t"), Action::Tx(tx));
+    plan
+}
+
+fn record_uncommitted(sim: &mut Sim, id: &str, tx: UncommittedTx) {
+    let id = id.to_owned();
+    sim.push(Record::Uncommitted { id, txs: vec![tx] });
+}
+
+#[test]
+fn a_transaction_is_overdue_after_ten_final_blocks_and_the_time_to_settle() {
+    for (time, finalized, debt) in [
+        (4800, None, Debt::Open),
+        (5000, None, Debt::Overdue),
+        (5000, Some(11), Debt::Open),
+    ] {
+        let mut sim = Sim::up(&tx_plan());
+        sim.finalized = finalized;
+        let tx = accept(&sim);
+        sim.run(time);
+        assert_eq!(sim.judge.debt("t", &tx), debt, "{time} {finalized:?}");
+    }
+}
+
+#[test]
+fn only_an_answer_shows_that_a_transaction_is_missing() {
+    for (error, verdict) in [
+        (None, Verdict::ExpectationFailed),
+        (Some("timeout"), Verdict::Inconclusive),
+    ] {
+        let mut sim = Sim::up(&tx_plan());
+        sim.began(0);
+        let mut tx = accept(&sim);
+        sim.ended(0);
+        sim.run(6000);
+        tx.error = error.map(str::to_owned);
+        record_uncommitted(&mut sim, "t", tx);
+        assert_eq!(sim.finish().verdict, verdict);
+    }
+}
+
+#[test]
+fn only_a_timely_fault_on_the_accepting_node_waives_the_debt() {
+    // The kill begins `delay` milliseconds after the acceptance.
+    for (target, delay, consensus, debt) in [
+        (0, 200, ConsensusModel::Bft, Debt::Fault),
+        (0, 4000, ConsensusModel::Bft, Debt::Overdue),
+        (1, 200, ConsensusModel::Bft, Debt::Overdue),
+        (1, 200, ConsensusModel::Raft, Debt::Fault),
+    ] {
+        let mut plan = tx_plan();
+        plan.network.consensus = consensus;
+        let kill = plan.with_fault("k", sample::KILL, &[target], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        let tx = accept(&sim);
+        sim.run(delay);
+        sim.kill(kill, target);
+        sim.restart("k", target);
+        sim.run(6000);
+        assert_eq!(sim.judge.debt("t", &tx), debt, "{target} {delay} {consensus:?}");
+
+        let later = accept(&sim);
+        sim.run(6000);
+        assert_eq!(sim.judge.debt("t", &later), Debt::Overdue);
+    }
+}
+
+#[test]
+fn a_loss_is_a_measurement_only_while_the_chain_is_busy() {
+    // The load ends at 10 s, and the blocks hold its transactions until `busy_until`.
+    for (busy_until, lost_at, debt) in [
+        (10_000, 5000, Debt::Overload),
+        (10_000, 10_000, Debt::Overload),
+        (2000, 6000, Debt::Overdue),
+        // The chain works off a backlog.
+        (16_000, 9000, Debt::Overload),
+        // These follow the load.
+        (10_000, 14_000, Debt::Overdue),
+    ] {
+        let mut load = LoadSim::begin(&load_plan());
+        let mut tx = accept(&load.sim);
+        for time in (BLOCK..=20_000).step_by(BLOCK as usize) {
+            load.blocks_until(time, usize::from(time <= busy_until), failed(0));
+            if time <= 10_000 {
+                load.totals(accepted(time / 10));
+            }
+            if time == lost_at {
+                tx = accept(&load.sim);
+            }
+        }
+        assert_eq!(load.sim.judge.debt("l", &tx), debt, "{busy_until} {lost_at}");
+    }
+}
+
+#[test]
+fn the_waiver_of_an_overload_gives_the_share_that_was_lost() {
+    let mut load = LoadSim::begin(&load_plan());
+    load.blocks_until(2000, 10, failed(0));
+    let tx = accept(&load.sim);
+    load.blocks_until(4000, 10, failed(0)).totals(accepted(400));
+    for _ in 0..8 {
+        load.sim.push(Record::Followed { id: "l".to_owned() });
+    }
+    load.at(8000);
+    record_uncommitted(&mut load.sim, "l", tx);
+    let report = load.sim.report();
+    let check = report.checks.iter().find(|check| check.name == "commits").unwrap();
+    assert_eq!(check.obligations[0].state, ObligationState::Waived);
+    assert_eq!(
+        check.obligations[0].reason,
+        "13 % of \"l\" was not committed (1 of 8 tracked transactions), under overload"
+    );
+}
