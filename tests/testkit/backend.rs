@@ -26,6 +26,7 @@ use trialnet_model::record::process::{
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::{Ms, NodeName, Removal, Stress};
 
+use crate::replicas::client::ReplicaClient;
 use crate::rpc::Rpc;
 use crate::world::MemoryNode;
 use crate::{Memory, Tamper, unknown};
@@ -294,13 +295,18 @@ impl Nodes for Memory {
         let index = (world.nodes.iter()).position(|known| known.name == node);
         let index = index.ok_or_else(|| unknown(node))?;
         let memory = self.clone();
+        let has_replicas = world.replicas.is_some();
         Ok(Endpoint {
             client: Some(ClientFactory::new(move |connection| {
-                Box::new(Rpc {
+                let rpc = Rpc {
                     memory: memory.clone(),
                     index,
                     connection,
-                })
+                };
+                if has_replicas {
+                    return Box::new(ReplicaClient::new(rpc));
+                }
+                Box::new(rpc)
             })),
             // A placeholder address.
             ..SocketAddr::from((Ipv4Addr::LOCALHOST, 1)).into()

@@ -4,9 +4,13 @@
 //! ([`NodeClient`](trialnet_chain::rpc::NodeClient)), so that the observer and the probes work as usual, in tokio's
 //! virtual time and without I/O. Tests can make it misapply faults ([`Tamper`]) or crash a node, to check that this is
 //! detected.
+//!
+//! By default, all nodes share one chain with instant finality. [`Memory::use_replicas`] gives each node its own blocks
+//! and mempool instead, under any consensus model.
 
 mod backend;
 mod gasper;
+mod replicas;
 mod rpc;
 mod world;
 
@@ -23,6 +27,9 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{BackendKind, Ms, Plan};
 
+pub use crate::replicas::FINALITY_LAG;
+use crate::replicas::Replicas;
+pub use crate::replicas::quirk::Quirk;
 use crate::world::{MemoryNode, World};
 
 /// A backend without processes.
@@ -243,6 +250,7 @@ impl Memory {
             keys: Vec::new(),
             powers: Vec::new(),
             nodes: Vec::new(),
+            replicas: None,
             shapes: Vec::new(),
             filters: Vec::new(),
             routes: BTreeMap::new(),
@@ -268,6 +276,24 @@ impl Memory {
     pub fn start_at(&self, height: u64) {
         let mut world = self.lock();
         (world.first, world.height) = (height, height - 1);
+    }
+
+    /// Gives each node its own blocks, transaction index and mempool. Call it before the run. The nodes' unusual
+    /// behavior is then set with [`Self::begin_quirk`], and not with [`Self::add_defect`].
+    pub fn use_replicas(&self) {
+        let mut world = self.lock();
+        world.replicas = Some(Replicas::new(&world.plan));
+    }
+
+    /// Begins a quirk on one node, or on all. It replaces any earlier one.
+    ///
+    /// # Panics
+    /// Without [`Self::use_replicas`], or if the plan has no such node.
+    pub fn begin_quirk(&self, node: Option<&str>, quirk: Quirk) {
+        let mut world = self.lock();
+        let node = node.map(|name| world.plan.node_index(name).expect("the plan has the node"));
+        let replicas = world.replicas.as_mut().expect("the chain has replicas");
+        replicas.begin(node, quirk);
     }
 
     /// Returns the number of transactions that the nodes have accepted.
@@ -400,6 +426,10 @@ impl Memory {
         }
         let version = world.nodes[index].version.clone();
         let flaw = world.flaw(index);
+        let height = world.nodes[index].height;
+        if let Some(replicas) = &mut world.replicas {
+            replicas.start(index, height);
+        }
         let node = &mut world.nodes[index];
         node.generation += 1;
         node.misbehaviors.clear();
@@ -460,7 +490,13 @@ impl Memory {
                     node.exit(&self.events, Some(0), false);
                 }
             }
-            world.step();
+            if world.replicas.is_none() {
+                world.step();
+                continue;
+            }
+            for index in world.step_replicas() {
+                world.nodes[index].exit(&self.events, Some(1), false);
+            }
         }
     }
 }

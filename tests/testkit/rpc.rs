@@ -67,7 +67,7 @@ impl Rpc {
     }
 
     /// Returns the node's height, or an error after the request timeout. Every request starts with this.
-    async fn height(&self) -> Result<u64, RpcError> {
+    pub(crate) async fn height(&self) -> Result<u64, RpcError> {
         self.connection.with_timeout(self.wait_for_height()).await
     }
 

@@ -17,6 +17,7 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{NodeName, Plan, Stress, quorum};
 
 use crate::gasper::Branch;
+use crate::replicas::Replicas;
 use crate::{Flaw, NodeDefect, Route, Tamper};
 
 /// The first simulated PID.
@@ -46,6 +47,8 @@ pub(crate) struct World {
     /// Changes to the plan's powers: (first height, node, power).
     pub(crate) powers: Vec<(u64, usize, u64)>,
     pub(crate) nodes: Vec<MemoryNode>,
+    /// The blocks and mempools of the nodes, if each has its own.
+    pub(crate) replicas: Option<Replicas>,
     pub(crate) shapes: Vec<LinkShape>,
     pub(crate) filters: Vec<PacketShape>,
     /// The pairs of nodes that do not use their proxies, the lower index first.
