@@ -5,6 +5,7 @@
 //! runs ten thousand trials. `TRIALNET_TRIAL=SEED` reproduces one and prints its scenario.
 
 mod bypass;
+mod cross;
 mod initial_height;
 mod laws;
 mod script;
