@@ -105,7 +105,7 @@ pub struct CheckReport {
     /// What the evidence covers, such as `heights 1-212`; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub extent: String,
-    /// Whether the network has nothing that could violate the invariant, as for `escrow` without IBC. It is then waived.
+    /// Whether nothing in the network could violate the invariant, as for `escrow` without IBC. It is then waived.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inapplicable: bool,
     /// The check's obligations, worst first. Nodes with the same state and reason share an entry.

@@ -155,12 +155,17 @@ impl Agreement {
                 let pending = self.pending_states.entry(node).or_default();
                 pending.insert(*height, hash.clone());
             }
-            // The node may replace the blocks that it has lost. A conflict from before the kill must stand.
-            Record::ForcedKill { .. } if self.facts.lowest_disputed_height().is_none() => {
-                self.facts.forget(node, 0, FindingCode::SafetyHashChange);
-                self.pending_headers.remove(&node);
-                self.pending_states.remove(&node);
+            Record::ForcedKill { .. } => {
+                self.on_data_changed(node);
+                // The node may replace the blocks that it has lost. A conflict from before the kill must stand.
+                if self.facts.lowest_disputed_height().is_none() {
+                    self.facts.forget(node, 0, FindingCode::SafetyHashChange);
+                }
             }
+            Record::Node {
+                event: NodeEvent::Wiped | NodeEvent::Damaged { .. },
+                ..
+            } => self.on_data_changed(node),
             Record::Node {
                 event: NodeEvent::Exited { .. },
                 ..
@@ -179,6 +184,13 @@ impl Agreement {
             }
             _ => {}
         }
+    }
+
+    /// The readings that were not final belong to data that is gone.
+    fn on_data_changed(&mut self, node: NodeId) {
+        self.audit.mark_data_changed(node);
+        self.pending_headers.remove(&node);
+        self.pending_states.remove(&node);
     }
 
     /// Compares the transaction results in `record`. The engine records only final ones.

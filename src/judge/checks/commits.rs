@@ -55,7 +55,9 @@ pub(crate) struct Commits {
 impl Check for Commits {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         match record {
-            Record::Load { id, .. } => drop(self.load_heights.insert(id.clone(), view.chain.quorum_height())),
+            Record::Load { id, .. } | Record::Workload { id, .. } => {
+                self.load_heights.insert(id.clone(), view.chain.quorum_height());
+            }
             Record::Uncommitted { id, txs } => self.judge_debts(view, id, txs, ledger),
             _ => {}
         }

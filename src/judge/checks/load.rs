@@ -4,7 +4,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::load::Limit;
 use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Action, Load, Step};
+use trialnet_model::{Action, Load, Ms, Step};
 
 use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, Symptom};
@@ -80,6 +80,7 @@ impl Loads {
                 Obligation::unchecked(draft)
             }
             None if outcome == LoadOutcome::Waived => Obligation::waived("the chain has no query that shows commits"),
+            None if let Some(reason) = describe_disturbed_ramp(&load, ledger) => Obligation::Waived(reason),
             None => {
                 ledger.record(view, LOAD, None, Evaluation::Fine);
                 Obligation::Evaluated
@@ -89,8 +90,21 @@ impl Loads {
     }
 }
 
-/// Returns the finding for a ramp that has no result: the chain did not sustain its first rate, or a stage is unknown
-/// or disturbed.
+/// Names the fault that has kept a ramp from finding its limit, if any.
+fn describe_disturbed_ramp(load: &LoadView<'_>, ledger: &Ledger) -> Option<String> {
+    let ramp = load.ramp(ledger.findings().starvation())?;
+    if ramp.limit != Some(Limit::Fault) {
+        return None;
+    }
+    let fault = load.find_disturbance(Ms(0), load.end())?.fault();
+    Some(format!(
+        "{} `{}` disturbed the ramp, so its limit is unknown",
+        fault.keyword(),
+        fault.id
+    ))
+}
+
+/// Returns the finding for a ramp that has no result: the chain did not sustain its first rate, or a stage is unknown.
 fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) -> Option<DraftFinding> {
     let Action::Load(planned) = &step.action else {
         return None;
@@ -104,12 +118,7 @@ fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) ->
     );
     let is_complete = load.ramp_stages(ledger.findings().starvation()).len() == planned.ramp.len();
     let draft = match (ramp.sustained, ramp.limit) {
-        (_, Some(Limit::Fault)) => {
-            let fault = load.find_disturbance(since, load.end())?.fault();
-            let expected = "a ramp whose last stages no fault disturbs";
-            let observed = format!("{ramp} ({} `{}`)", fault.keyword(), fault.id);
-            DraftFinding::new(FindingCode::EvidenceLoadShort, since, expected, observed)
-        }
+        (_, Some(Limit::Fault)) => return None,
         (Some(_), Some(_)) => return None,
         (Some(_), None) if is_complete => return None,
         (_, None) => {

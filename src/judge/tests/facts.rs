@@ -237,3 +237,15 @@ fn a_long_run_keeps_a_bounded_sample_of_its_heights() {
         assert_ne!(table.insert(node_id(0), height, "B", None, Ms(0)), HashMatch::Agrees);
     }
 }
+
+#[test]
+fn a_step_that_changes_the_data_excuses_only_heights_that_the_node_has_not_served_since() {
+    for (served_from, verdict) in [(20, Verdict::Passed), (1, Verdict::Inconclusive)] {
+        let mut sim = audited(true);
+        sim.node(2, NodeEvent::Wiped);
+        sim.headers(2, served_from, 30);
+        lack_oldest(&mut sim, 2, 20, PrunedAnswer::NotFound);
+        sim.audit();
+        assert_eq!(sim.tear_down().verdict, verdict, "{served_from}");
+    }
+}

@@ -224,7 +224,10 @@ pub struct RampReport {
 /// Writes the result like `highest sustained rate 50 tx/s; limit: chain (blocks)`.
 impl fmt::Display for RampReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let is_disturbed = self.limit == Some(Limit::Fault);
         match self.sustained {
+            Some(rate) if is_disturbed => return write!(f, "at least {rate} tx/s; a fault disturbed the next stage"),
+            None if is_disturbed => return f.write_str("no result; a fault disturbed the first stage"),
             Some(rate) => write!(f, "highest sustained rate {rate} tx/s"),
             None => f.write_str("no rate was sustained"),
         }?;

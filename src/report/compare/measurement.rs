@@ -104,6 +104,8 @@ impl RunMetrics {
             .ramps
             .iter()
             .filter(|ramp| ramp.sustained.is_some() || ramp.limit.is_some())
+            // The rate before a fault is only a lower bound.
+            .filter(|ramp| ramp.limit != Some(Limit::Fault))
         {
             let label = format!("{SUSTAINED_RATE} of {}", ramp.load);
             all.push(Measurement {
@@ -192,5 +194,5 @@ impl RunMetrics {
 }
 
 const fn is_outside_chain(limit: Option<Limit>) -> bool {
-    matches!(limit, Some(Limit::Trialnet | Limit::HostCpu | Limit::Fault))
+    matches!(limit, Some(Limit::Trialnet | Limit::HostCpu))
 }

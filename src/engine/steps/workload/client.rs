@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, RpcError};
 use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{SENDERS, load_tx, sender};
@@ -12,6 +14,7 @@ use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, NodeName};
 
+use crate::follow::load_txs::LoadSample;
 use crate::follow::results::record_load_commit;
 use crate::network::Network;
 use crate::probe::poll_until;
@@ -29,12 +32,15 @@ pub(super) struct Shared {
     pub(super) network: Arc<Network>,
     pub(super) load: Load,
     pub(super) workload: Workload,
+    /// The writes that are owed a commit. Of two transfers with one nonce, neither is.
+    sample: LoadSample,
     unrecorded: Mutex<Vec<WorkloadEvent>>,
 }
 
 impl Shared {
     pub(super) fn new(network: Arc<Network>, load: Load, workload: Workload) -> Self {
         Self {
+            sample: LoadSample::new(&network.plan, &load, CancellationToken::new()),
             network,
             load,
             workload,
@@ -127,7 +133,11 @@ impl Client {
 
     /// Returns the node of this turn, or the one that is `offset` positions after it.
     fn node<'a>(&self, shared: &'a Shared, offset: u64) -> &'a NodeName {
-        &shared.load.nodes[(self.number + self.turns + offset) as usize % shared.load.nodes.len()]
+        &shared.load.nodes[self.node_index(shared, offset)]
+    }
+
+    fn node_index(&self, shared: &Shared, offset: u64) -> usize {
+        (self.number + self.turns + offset) as usize % shared.load.nodes.len()
     }
 
     async fn look_up_pending(&mut self, shared: &Shared) -> Result<(), RpcError> {
@@ -186,9 +196,10 @@ impl Client {
         let Some(tx) = found.filter(|tx| is_final(&shared.network, tx)) else {
             return;
         };
-        // The nodes are compared on the operations of the first client, and on each client's first failure.
+        // Beside the sampled writes, the nodes are compared on one client's transfers and each client's first failure.
+        let is_sampled = self.number == 0 && matches!(shared.workload, Workload::Transfers(_));
         let is_first_failure = tx.code != 0 && !std::mem::replace(&mut self.has_failed, true);
-        if is_first_failure || self.number == 0 && tx.code == 0 {
+        if is_first_failure || is_sampled && tx.code == 0 {
             record_load_commit(&shared.network, node, &shared.load.id, hash, &tx);
         }
         if tx.code == 0 {
@@ -235,7 +246,13 @@ impl Client {
                 self.awaited_height = None;
                 self.acknowledge(shared, self.node(shared, 0), write, 0);
             }
-            Some(hash) => self.pending.push_back((write, hash)),
+            Some(hash) => {
+                let target = self.node_index(shared, 0);
+                shared
+                    .sample
+                    .track_if_sampled(&shared.network, target, hash.clone(), Instant::now());
+                self.pending.push_back((write, hash));
+            }
             None => {}
         }
         if self.pending.len() > LOOKUPS_PER_TURN {

@@ -40,6 +40,8 @@ const MAX_UNREAD_TIPS: usize = 5;
 struct Reported {
     ever: RangeInclusiveSet<u64>,
     in_audit: RangeInclusiveSet<u64>,
+    /// The lowest height that the node has reported since a step last changed its data.
+    lowest_of_data: Option<u64>,
     /// The lowest height that the node serves, if it has pruned earlier ones.
     pruned_below: u64,
     /// The latest heights that the node has reported since its last header.
@@ -106,6 +108,7 @@ impl Audit {
     pub(super) fn mark_read(&mut self, node: NodeId, query: Query, height: u64) {
         let reported = self.reported.entry((node, query)).or_default();
         reported.ever.insert(height..=height);
+        reported.lowest_of_data = Some(reported.lowest_of_data.map_or(height, |lowest| lowest.min(height)));
         reported.unread_tips.clear();
         if self.last.is_some() {
             reported.in_audit.insert(height..=height);
@@ -146,7 +149,7 @@ impl Audit {
     pub(super) fn mark_pruned(&mut self, view: &View, key: (NodeId, Query), below: u64, answer: &PrunedAnswer) {
         let reported = self.reported.entry(key).or_default();
         reported.pruned_below = below;
-        let has_served = reported.ever.first().is_some_and(|heights| *heights.start() < below);
+        let has_served = reported.lowest_of_data.is_some_and(|lowest| lowest < below);
         self.history.on_boundary(view, key, below, answer, has_served);
     }
 
@@ -161,6 +164,13 @@ impl Audit {
         let Reported { ever, in_audit, .. } = self.reported.get(&(node, Query::Headers))?;
         let served = Served { ever, in_audit };
         self.history.on_absence(view, node, (heights, detail), served)
+    }
+
+    /// Records that a step has changed the data of `node`, which may now begin at any height.
+    pub(super) fn mark_data_changed(&mut self, node: NodeId) {
+        for query in [Query::Headers, Query::AppState] {
+            self.reported.entry((node, query)).or_default().lowest_of_data = None;
+        }
     }
 
     /// Notes the states that the process of `node`, which has just exited, can no longer report.

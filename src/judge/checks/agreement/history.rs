@@ -32,8 +32,10 @@ struct Boundary {
     answer: PrunedAnswer,
     /// When the process that gave the answer was started.
     process: Ms,
-    /// Whether the node's own answers show that it prunes, or that it need not have the lower heights.
+    /// Whether the node's own answers show that it prunes.
     is_proven: bool,
+    /// Whether the node has served a lower height from its current data.
+    has_served: bool,
     /// Whether a restart or a disk fault may have damaged the lower heights.
     may_be_damaged: bool,
 }
@@ -46,7 +48,8 @@ pub(super) struct Served<'a> {
 }
 
 impl History {
-    /// Records that `node` serves no height below `below`. `has_served` says whether it has served one in this run.
+    /// Records that `node` serves no height below `below`. `has_served` says whether it has served one from its
+    /// current data.
     pub(super) fn on_boundary(
         &mut self,
         view: &View,
@@ -74,7 +77,8 @@ impl History {
             below,
             answer: answer.clone(),
             process: process.started_at(),
-            is_proven: is_stated || was_seen_to_prune || !has_served || view.nodes[node].data().was_changed(),
+            is_proven: is_stated || was_seen_to_prune,
+            has_served,
             may_be_damaged,
         };
         self.boundaries.insert((node, query), boundary);
@@ -83,7 +87,7 @@ impl History {
     /// Describes the oldest heights that `node` lacks, unless it has been shown to prune them.
     pub(super) fn describe_unproven_pruning(&self, view: &View, node: NodeId, query: Query) -> Option<String> {
         let own = self.boundaries.get(&(node, query))?;
-        if own.is_proven {
+        if own.is_proven || !own.has_served {
             return None;
         }
         for (&(other, of), boundary) in &self.boundaries {

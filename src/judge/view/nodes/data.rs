@@ -18,8 +18,6 @@ pub(crate) struct Data {
     /// After a step that may have rolled the node back, until the node reports its height: an upper bound for its
     /// height before that step.
     rollback_from: Option<u64>,
-    /// Whether a step has removed, replaced or damaged any of the data.
-    was_changed: bool,
     corruption: Corruption,
 }
 
@@ -49,10 +47,6 @@ impl Data {
 
     pub(crate) const fn wiped(&self) -> Ms {
         self.wiped
-    }
-
-    pub(crate) const fn was_changed(&self) -> bool {
-        self.was_changed
     }
 
     /// Whether the node need no longer have the block and the transactions at `height`.
@@ -86,14 +80,12 @@ impl Data {
     /// Records that the node may have lost any of its data at the time `at`, when its height was at most `highest`.
     pub(in crate::view) fn on_wipe(&mut self, at: Ms, highest: u64) {
         self.lower_floor(at, 0);
-        self.was_changed = true;
         self.withdraw(0..=highest);
     }
 
     /// Like [`Self::on_wipe`], but the node keeps its data up to the height that it reports next.
     pub(in crate::view) fn on_rollback(&mut self, at: Ms, highest: u64) {
         self.lower_floor(at, 0);
-        self.was_changed = true;
         self.rollback_from = Some(highest);
     }
 
