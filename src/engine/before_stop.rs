@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use trialnet_chain::observe::history::Auditor;
 use trialnet_chain::tasks::join_all;
 use trialnet_model::record::Record;
@@ -15,6 +15,9 @@ use crate::tx_results::read_final_height;
 
 /// The longest time by which the reading delays a step. The closing audit reads what is left.
 const READ_TIMEOUT: Ms = Ms::secs(3);
+/// How much longer a step waits for a node that lacks a block. The judge needs five seconds to confirm the loss.
+const LOSS_TIMEOUT: Ms = Ms::secs(7);
+const LOSS_INTERVAL: Ms = Ms(500);
 
 /// Reads the blocks, states and transaction results of the `nodes` that `step` is about to stop, up to their heads. A
 /// step with a `when` condition keeps its moment instead.
@@ -23,8 +26,22 @@ pub(crate) async fn read_before_stop(network: &Network, step: &Step, nodes: &[No
         return;
     }
     let validators = validators(&network.plan, network.chain, &network.prepared.rendered.keys);
-    let reads = nodes.iter().map(|node| read_node(network, node, &validators));
-    let _late = timeout(READ_TIMEOUT.duration(), join_all(reads)).await;
+    join_all(nodes.iter().map(|node| examine_node(network, node, &validators))).await;
+}
+
+async fn examine_node(network: &Network, node: &NodeName, validators: &BTreeMap<String, NodeName>) {
+    let _late = timeout(READ_TIMEOUT.duration(), read_node(network, node, validators)).await;
+    let lacks_blocks = || {
+        let node = node.clone();
+        network.engine.query(move |judge| judge.lacks_blocks(&node))
+    };
+    let confirm_loss = async {
+        while lacks_blocks().await {
+            sleep(LOSS_INTERVAL.duration()).await;
+            read_node(network, node, validators).await;
+        }
+    };
+    let _late = timeout(LOSS_TIMEOUT.duration(), confirm_loss).await;
 }
 
 async fn read_node(network: &Network, node: &NodeName, validators: &BTreeMap<String, NodeName>) {

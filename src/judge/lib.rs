@@ -216,6 +216,13 @@ impl Judge {
         }
     }
 
+    /// Whether `node` has answered without a block that it has served. That is a loss if it lasts for a few seconds.
+    #[must_use]
+    pub fn lacks_blocks(&self, node: &str) -> bool {
+        let node = self.view.nodes.id_of(node);
+        node.is_some_and(|node| self.checks.agreement.lacks_blocks(node))
+    }
+
     /// Returns whether the chain still owes a commit of `tx`, which the step `id` has sent.
     #[must_use]
     pub fn debt(&self, id: &str, tx: &UncommittedTx) -> Debt {

@@ -235,7 +235,8 @@ fn describe_closing_checks(report: &Report) -> Option<String> {
             "all nodes in sync"
         }
     });
-    let heights = held("fork").and_then(|check| check.extent.split(',').next().filter(|range| !range.is_empty()));
+    let heights = held("fork").and_then(|check| check.extent.split([',', '(']).next());
+    let heights = heights.map(str::trim_end).filter(|range| !range.is_empty());
     let parts = [
         recovery.map(str::to_owned),
         heights.map(|range| format!("{range} compared")),

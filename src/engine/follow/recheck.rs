@@ -14,6 +14,7 @@ use trialnet_judge::Judge;
 use trialnet_model::NodeName;
 use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Query, Record};
+use trialnet_model::sync::lock;
 
 use super::results::{is_listed, record_results, record_sampled_results, to_result};
 use super::txs::Commit;
@@ -145,7 +146,8 @@ impl<'a> MissingTxs<'a> {
             return None;
         }
         match self.rpc.block_txs(height).await {
-            Ok(block) => Some(!block.txs.iter().any(|listed| digest(listed) == digest(hash))),
+            Ok(block) if !block.txs.iter().any(|listed| digest(listed) == digest(hash)) => Some(true),
+            Ok(_) => self.is_index_entry_lost(hash, height).await,
             Err(RpcError::Refused {
                 code: METHOD_NOT_FOUND, ..
             }) => {
@@ -169,7 +171,38 @@ impl<'a> MissingTxs<'a> {
         final_height.is_ok_and(|reached| reached >= height) && self.rpc.tx(hash).await == Ok(None)
     }
 
-    /// Returns whether an index entry has expired, on a chain whose blocks do not list their transactions.
+    /// Returns whether the node has lost the index entry of a transaction that its block still lists. The node may have
+    /// a retention of its own, so only an entry that a restart has removed, or that leaves a hole, can be lost.
+    async fn is_index_entry_lost(&self, hash: &str, height: u64) -> Option<bool> {
+        if self.oldest_indexed >= height {
+            if self.has_kept_running || self.has_run_since(height).await {
+                lock(&self.network.txs.expiring_nodes).insert(self.node.clone());
+            }
+            let has_kept_entries = self.oldest_indexed < u64::MAX && !self.has_run_since(self.oldest_indexed).await;
+            let is_expiring = lock(&self.network.txs.expiring_nodes).contains(self.node);
+            if is_expiring || has_kept_entries || self.has_expired(hash, height).await? {
+                return Some(false);
+            }
+        }
+        // A node may rebuild its index after a start.
+        loop {
+            match self.rpc.tx(hash).await {
+                Ok(None) if Instant::now() > self.deadline => return Some(true),
+                Ok(None) => sleep(self.network.plan.poll_interval().duration()).await,
+                Ok(Some(_)) => return Some(false),
+                Err(_) => return None,
+            }
+        }
+    }
+
+    /// Whether the node's process has run since before the block at `height`.
+    async fn has_run_since(&self, height: u64) -> bool {
+        let node = self.node.clone();
+        let engine = &self.network.engine;
+        engine.query(move |judge| judge.view().has_run_since(&node, height)).await
+    }
+
+    /// Returns whether an index entry has expired on the whole network.
     ///
     /// Entries expire oldest first, on all nodes alike, and without a restart. The block remains, and `hash-change`
     /// checks that it is the same one.

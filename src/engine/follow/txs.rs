@@ -1,6 +1,6 @@
 //! The transactions that trialnet tracks, and the nodes that have reported them as committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
@@ -25,6 +25,8 @@ pub(crate) struct TxTracker {
     uncommitted: Mutex<BTreeMap<String, Vec<UncommittedTx>>>,
     /// The height up to which the nodes' transaction indexes have been shown to have expired.
     pub(super) expired_index: AtomicU64,
+    /// The nodes that have dropped an index entry without a restart, and kept its block.
+    pub(super) expiring_nodes: Mutex<BTreeSet<NodeName>>,
 }
 
 /// A transaction that a node has reported as final.

@@ -237,6 +237,10 @@ impl Agreement {
         self.audit.requests_before_stop(view, node, head)
     }
 
+    pub(crate) fn lacks_blocks(&self, node: NodeId) -> bool {
+        self.audit.lacks_blocks(node)
+    }
+
     /// Returns the version that each node runs now; empty if no node was upgraded.
     pub(crate) fn current_versions(&self, view: &View) -> BTreeMap<NodeName, String> {
         let mut versions = view.upgrades.current_versions(&view.nodes);

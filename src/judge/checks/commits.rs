@@ -150,8 +150,11 @@ impl Commits {
             };
             by_debt.entry(debt).or_default().push(tx);
         }
+        let missing = txs.len();
         for (debt, txs) in by_debt {
-            let lost = describe_share(view, step, id, txs.len());
+            // The newest transactions are not overdue yet, but they belong to the share that the chain has dropped.
+            let count = if debt == Debt::Overdue { missing } else { txs.len() };
+            let lost = describe_share(view, step, id, count);
             let obligation = match debt {
                 Debt::Expected => continue,
                 Debt::Overdue => {

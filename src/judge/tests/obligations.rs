@@ -72,7 +72,7 @@ fn every_invariant_is_in_every_verdict() {
 #[test]
 fn an_invariant_that_no_check_lists_is_unchecked() {
     let judge = Judge::new(&plan(1));
-    let conclusions = crate::obligations::conclude_all(&judge.view, &judge.ledger, std::iter::empty());
+    let conclusions = crate::obligations::conclude_all(&judge.view, &judge.ledger, Vec::new());
     assert_eq!(conclusions.len(), Invariant::VARIANTS.len());
     for conclusion in conclusions {
         let report = conclusion.into_report(&judge.view);

@@ -30,6 +30,8 @@ const MIN_REREAD: u64 = 10;
 const MAX_REQUESTED: usize = 2000;
 /// The most heights of one kind that are read from a node before a step stops it.
 const MAX_BEFORE_STOP: usize = 200;
+/// The most evenly spaced headers that are read a second time before a step stops a node.
+const REREAD_BEFORE_STOP: u64 = 100;
 /// The audit does not try to read a node that claims more unread heights in a row than this.
 const MAX_UNREAD: u64 = 1_000_000;
 /// A node that reports this many new heights in a row and no header has failed to serve blocks that it had.
@@ -125,6 +127,7 @@ impl Audit {
 
     pub(super) fn mark_header_read(&mut self, view: &View, node: NodeId, header: &Header) {
         self.mark_read(node, Query::Headers, header.height);
+        self.history.on_header(node, header.height);
         if header.parent.is_empty() && header.height > first_height(view).max(view.chain.lowest_header().unwrap_or(0)) {
             self.reported.entry((node, Query::Headers)).or_default().lacks_parent = true;
         }
@@ -175,6 +178,7 @@ impl Audit {
 
     /// Notes the states that the process of `node`, which has just exited, can no longer report.
     pub(super) fn mark_exit(&mut self, view: &View, node: NodeId) {
+        self.history.on_exit(node);
         let (first, last) = (first_height(view), latest_height(view, node, Query::AppState));
         if first > last {
             return;
@@ -201,6 +205,13 @@ impl Audit {
             if reported.pruned_below <= first {
                 heights.insert(first);
             }
+            if query == Query::Headers {
+                // The next process may serve again what this one has lost or changed.
+                let lowest = first.max(reported.pruned_below);
+                let spacing = head.saturating_sub(lowest) / REREAD_BEFORE_STOP + 1;
+                heights.extend((lowest..=head).step_by(usize::try_from(spacing).unwrap_or(usize::MAX)));
+                heights.extend(self.history.absent_heights(node).chain([head]));
+            }
             requests.push(AuditRequest {
                 node: view.nodes[node].name().clone(),
                 query,
@@ -209,6 +220,11 @@ impl Audit {
             });
         }
         requests
+    }
+
+    /// Whether `node` lacks a block that it has served.
+    pub(super) fn lacks_blocks(&self, node: NodeId) -> bool {
+        self.history.absent_heights(node).next().is_some()
     }
 
     /// Fixes the heights to audit: those of the steps, and the later ones that all nodes have. A node that the

@@ -21,8 +21,16 @@ const LOSS_CONFIRMATION: Ms = Ms::secs(5);
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     boundaries: BTreeMap<(NodeId, Query), Boundary>,
-    /// Since when each node has lacked each block during the closing audit.
-    absent_since: BTreeMap<(NodeId, u64), Ms>,
+    absences: BTreeMap<NodeId, Absence>,
+}
+
+/// The blocks that a node's current process lacks, although the node has served them.
+#[derive(Clone, Debug, Default)]
+struct Absence {
+    /// Since when each block has been absent, by height.
+    since: BTreeMap<u64, Ms>,
+    /// The heights that the node has served since it first lacked one.
+    served: RangeInclusiveSet<u64>,
 }
 
 /// The lowest height that a node serves.
@@ -82,6 +90,31 @@ impl History {
             may_be_damaged,
         };
         self.boundaries.insert((node, query), boundary);
+        if let Some(absence) = self.absences.get_mut(&node).filter(|_| query == Query::Headers) {
+            absence.since.retain(|height, _| *height >= below);
+        }
+    }
+
+    /// Records that `node` has returned the header at `height`.
+    pub(super) fn on_header(&mut self, node: NodeId, height: u64) {
+        let Some(absence) = self.absences.get_mut(&node) else {
+            return;
+        };
+        absence.since.remove(&height);
+        absence.served.insert(height..=height);
+        if absence.since.is_empty() {
+            self.absences.remove(&node);
+        }
+    }
+
+    pub(super) fn on_exit(&mut self, node: NodeId) {
+        self.absences.remove(&node);
+    }
+
+    /// Returns the heights of the blocks that `node` has served and now lacks.
+    pub(super) fn absent_heights(&self, node: NodeId) -> impl Iterator<Item = u64> {
+        let absence = self.absences.get(&node);
+        absence.into_iter().flat_map(|absence| absence.since.keys().copied())
     }
 
     /// Describes the oldest heights that `node` lacks, unless it has been shown to prune them.
@@ -107,8 +140,8 @@ impl History {
         Some(text)
     }
 
-    /// Records that `node` lacks the blocks at `heights` during the closing audit. Returns the finding once it has
-    /// lost one. `detail` is the node's answer.
+    /// Records that `node` lacks the blocks at `heights`. Returns the finding once it has lost one. `detail` is the
+    /// node's answer.
     pub(super) fn on_absence(
         &mut self,
         view: &View,
@@ -124,17 +157,19 @@ impl History {
         if could_not_write {
             return None;
         }
+        let absence = self.absences.entry(node).or_default();
         // Only the heights between two that the node serves now are a hole.
-        let between = *served.in_audit.first()?.start()..*served.in_audit.last()?.end();
+        let served_now = &absence.served | served.in_audit;
+        let between = served_now.first().zip(served_now.last());
+        let between = between.map_or(0..0, |(lowest, highest)| *lowest.start()..*highest.end());
         let confirmation = LOSS_CONFIRMATION.min(Ms(view.run.plan().timeouts.settle.0 / 2));
         let mut lost = Vec::new();
         for &height in heights {
-            let is_owed = served.ever.contains(&height) && !view.nodes[node].data().is_withdrawn(height);
-            if !is_owed || !between.contains(&height) {
+            if !served.ever.contains(&height) || view.nodes[node].data().is_withdrawn(height) {
                 continue;
             }
-            let since = *self.absent_since.entry((node, height)).or_insert(now);
-            if now.since(since) >= confirmation {
+            let since = *absence.since.entry(height).or_insert(now);
+            if between.contains(&height) && now.since(since) >= confirmation {
                 lost.push(height);
             }
         }
