@@ -226,7 +226,10 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
         .unless(&[DATA_CHANGED]),
 
     node_defect("lost-txs", Quirk::LosesTxs, &[&["safety/tx-lost", "expect/tx"]]).unless(&[NO_TXS]),
-    node_defect("tx-fails-on-one-node", Quirk::FailsTxs, &[OTHER_RESULT]).unless(&[NO_TXS]),
+    node_defect("tx-fails-on-one-node", Quirk::FailsTxs, &[OTHER_RESULT]).unless(&[
+        NO_TXS,
+        Exclusion("the ramp may be over", |cell| cell.load.traffic == Traffic::Ramp && cell.onset != Onset::Before),
+    ]),
     restart_defect("tx-result-changes", Quirk::RewritesTxResults, &[OTHER_RESULT]).unless(&[NO_TXS, DATA_CHANGED]),
     chain_defect("commits-no-txs", Quirk::DropsTxs, &[UNCOMMITTED]).unless(&[NO_TXS, RAMP]),
     chain_defect("drops-most-txs", Quirk::DropsMostTxs, &[UNCOMMITTED]).unless(&[NO_RATE, RAMP]),
@@ -242,7 +245,11 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
     node_defect("syncs-forever", Quirk::StaysSyncing, &[NOT_RECOVERED]),
     node_defect("no-peers", Quirk::HasNoPeers, &[NOT_RECOVERED]),
     node_defect("lag", Quirk::Lags, &[&["liveness/lag"], NOT_RECOVERED, NO_PROGRESS, STALL]),
-    node_defect("hang", Quirk::Hangs, &[&["liveness/hang", "upgrade/unreachable"], NOT_RECOVERED]),
+    node_defect("hang", Quirk::Hangs, &[&["liveness/hang", "upgrade/unreachable"], NOT_RECOVERED]).unless(&[
+        Exclusion("the halt ends the process before its hang is long enough", |cell| {
+            cell.event.name == "at-height" && cell.onset == Onset::Before
+        }),
+    ]),
     node_defect("crash", Quirk::Crashes, &[&["liveness/exit", "upgrade/exited"], NOT_RECOVERED]),
     chain_defect("stall", Quirk::Stalls, &[STALL, NOT_RECOVERED, NO_PROGRESS]),
     chain_defect("finality-stall", Quirk::StopsFinalizing, &[&["liveness/finality"], NOT_RECOVERED, NO_PROGRESS])

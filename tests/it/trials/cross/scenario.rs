@@ -56,7 +56,7 @@ pub(super) fn write(cell: &Cell) -> String {
 
 /// Returns a height that the chain reaches only after the steps before the event.
 fn halt_height(cell: &Cell) -> u64 {
-    let ramp = if cell.load.traffic == Traffic::Ramp { 12 } else { 0 };
+    let ramp = if cell.load.traffic == Traffic::Ramp { 6 } else { 0 };
     let waits = cell.load.traffic == Traffic::ExpectedSteps || !cell.behavior.steps.is_empty();
     HISTORY + ramp + if waits { 20 } else { 8 }
 }
@@ -121,18 +121,22 @@ impl<'a> Steps<'a> {
 
     /// Gives the chain final blocks and transactions that a defect can damage.
     fn add_history(&mut self) {
-        if self.cell.load.traffic == Traffic::Ramp {
-            let ramp = self.cell.load.table;
-            self.list.push(format!("id = 'ramp', background = true, load = {ramp}"));
-            // A ramp fails unless the chain sustains its first stage, so that stage is undisturbed.
-            self.add(&["wait = '3s'"]);
-        }
         self.add(self.cell.event.setup);
         if self.cell.event.span != Span::Upgrade {
             self.add(self.cell.behavior.setup);
         }
+        let blocks = HISTORY + self.cell.finality_lag();
+        if self.cell.load.traffic == Traffic::Ramp {
+            self.add(&[
+                &format!("id = 'ramp', background = true, load = {}", self.cell.load.table),
+                // A ramp fails unless the chain sustains its first stage, so that stage is undisturbed.
+                "wait = '3s'",
+                &format!("expect.height = {{ at_least = {blocks}, within = '20s' }}"),
+            ]);
+            return;
+        }
         self.add_tx("first", TARGET);
-        self.expect_progress(HISTORY + self.cell.finality_lag());
+        self.expect_progress(blocks);
         self.expect_tx("first");
     }
 

@@ -13,6 +13,9 @@ use super::contexts::{DIMENSIONS, EVENT_DIMENSION, EVENTS, dimensions};
 /// Cells whose verdict depends on several values at once, and has been wrong. The unit tier always runs them.
 const REGRESSIONS: &[&str] = &[
     "deep-reorg-of-new-blocks/longest-chain/no-lag/steady/no-load/delay/during/target",
+    "commits-no-txs/clique/no-lag/idle/tx/cut-link/before/target",
+    "forgotten-history/none/no-lag/steady/no-load/wipe/after/target",
+    "lost-txs/clique/no-lag/steady/plain/no-event/before/target",
     "rest/bft/lag/idle/no-load/no-event/before/target",
     "speculative-head/bft/lag/steady/ramp/cut-link/before/target",
     "state-repaired-by-wipe/bft/no-lag/steady/no-load/at-height/before/bystander",
