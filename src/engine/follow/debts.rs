@@ -12,9 +12,9 @@ use trialnet_model::record::Record;
 use trialnet_model::record::load::FINALITY_BLOCKS;
 use trialnet_model::record::tx::UncommittedTx;
 
-use super::results::record_load_commit;
+use super::results::{lists, record_load_commit};
 use crate::network::Network;
-use crate::tx_results::{POLL_INTERVAL, digest, is_final, read_final_height};
+use crate::tx_results::{POLL_INTERVAL, is_final, read_final_height};
 
 /// How many nodes must lack a transaction, if the network has as many. One node's index may be incomplete.
 const WITNESSES: usize = 3;
@@ -138,7 +138,7 @@ async fn search_blocks(network: &Network, rpc: &Rpc, tx: &UncommittedTx) -> Resu
     let last = read_final_height(network, rpc).await?;
     for height in tx.height.max(1)..=last.min(tx.height.saturating_add(SEARCHED_BLOCKS)) {
         let block = read_block_txs(rpc, height).await?;
-        if block.txs.iter().any(|listed| digest(listed) == digest(&tx.hash)) {
+        if lists(&block, &tx.hash) {
             return Ok(true);
         }
     }

@@ -16,11 +16,11 @@ use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
 
-use super::results::{is_listed, record_results, record_sampled_results, to_result};
+use super::results::{is_listed, lists, record_results, record_sampled_results, to_result};
 use super::txs::Commit;
 use crate::network::Network;
 use crate::probe::poll_until;
-use crate::tx_results::{LOOKUP_TIMEOUT, digest, read_final_height};
+use crate::tx_results::{LOOKUP_TIMEOUT, read_final_height};
 
 /// Looks up every commit that `node` has reported and a sample of the others, unless the node has exited. Records the
 /// results of each step.
@@ -29,7 +29,17 @@ pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
     if network.engine.query(move |judge| judge.view().has_exited(&name)).await {
         return;
     }
-    for (id, recheck) in look_up_commits(network, node).await {
+    let mut rechecks = look_up_commits(network, node).await;
+    if network.clients_without_twins().any(|(name, _)| name == node) {
+        let own_commits = network.txs.commits_of(node);
+        for commit in record_sampled_results(network, node).await {
+            if !own_commits.contains(&commit) && is_omitted(network, node, &commit.result).await {
+                let lost = (commit.result.hash, commit.result.height);
+                rechecks.entry(commit.id).or_default().lost.push(lost);
+            }
+        }
+    }
+    for (id, recheck) in rechecks {
         network.engine.record(Record::CommitsRechecked {
             id,
             node: node.clone(),
@@ -39,9 +49,28 @@ pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
             unanswered: recheck.unanswered,
         });
     }
-    if network.clients_without_twins().any(|(name, _)| name == node) {
-        record_sampled_results(network, node).await;
+}
+
+/// Whether the final block of `node` lacks a transaction that the same block lists on another node. Only the node that
+/// has reported a commit must find it in its index.
+async fn is_omitted(network: &Network, node: &NodeName, TxResult { hash, height, .. }: &TxResult) -> bool {
+    let rpc = &network.rpc[node];
+    if !read_final_height(network, rpc).await.is_ok_and(|reached| reached >= *height) {
+        return false;
     }
+    let Ok(own) = rpc.block_txs(*height).await else {
+        return false;
+    };
+    if lists(&own, hash) {
+        return false;
+    }
+    for other in network.engine.query(|judge| judge.view().following_nodes()).await {
+        let block = network.rpc[&other].block_txs(*height).await;
+        if block.is_ok_and(|block| block.hash == own.hash && lists(&block, hash)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// The results of looking up the transactions of one step again on one node.
@@ -146,7 +175,7 @@ impl<'a> MissingTxs<'a> {
             return None;
         }
         match self.rpc.block_txs(height).await {
-            Ok(block) if !block.txs.iter().any(|listed| digest(listed) == digest(hash)) => Some(true),
+            Ok(block) if !lists(&block, hash) => Some(true),
             Ok(_) => self.is_index_entry_lost(hash, height).await,
             Err(RpcError::Refused {
                 code: METHOD_NOT_FOUND, ..

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_chain::rpc::{Committed, Rpc};
+use trialnet_chain::rpc::{BlockTxs, Committed, Rpc};
 use trialnet_model::NodeName;
 use trialnet_model::record::Record;
 use trialnet_model::record::tx::TxResult;
@@ -45,15 +45,19 @@ pub(super) fn record_results(network: &Network, node: &NodeName, commits: Vec<Co
 }
 
 /// Asks `node` for a sample of the loads' commits, whichever node has reported them, and records its results.
-pub(crate) async fn record_sampled_results(network: &Network, node: &NodeName) {
+/// Returns those that it does not find.
+pub(crate) async fn record_sampled_results(network: &Network, node: &NodeName) -> Vec<Commit> {
     let rpc = &network.rpc[node];
-    let mut found = Vec::new();
+    let (mut found, mut unfound) = (Vec::new(), Vec::new());
     for Commit { id, result } in select_sample(&network.txs.all_load_commits()) {
         let tx = match rpc.tx(&result.hash).await {
             Ok(Some(tx)) if is_final(network, &tx) => tx,
             // Each further lookup would wait for its timeout too.
             Err(error) if !error.is_answer() => break,
-            // Only the node that has reported a commit must still find it.
+            Ok(None) => {
+                unfound.push(Commit { id, result });
+                continue;
+            }
             _ => continue,
         };
         if tx.height == result.height || !is_listed(rpc, &result.hash, result.height).await {
@@ -62,13 +66,18 @@ pub(crate) async fn record_sampled_results(network: &Network, node: &NodeName) {
         }
     }
     record_results(network, node, found);
+    unfound
 }
 
 /// Whether the node's block at `height` lists the transaction `hash`. A chain may include the same bytes twice, and
 /// its index then names only one of the blocks.
 pub(super) async fn is_listed(rpc: &Rpc, hash: &str, height: u64) -> bool {
     let block = rpc.block_txs(height).await;
-    block.is_ok_and(|block| block.txs.iter().any(|listed| digest(listed) == digest(hash)))
+    block.is_ok_and(|block| lists(&block, hash))
+}
+
+pub(super) fn lists(block: &BlockTxs, hash: &str) -> bool {
+    block.txs.iter().any(|listed| digest(listed) == digest(hash))
 }
 
 /// Selects from `commits`, which are in order of height, those that every node is asked for.

@@ -213,7 +213,7 @@ fn overlaps_wait(view: &View, tracked: &FaultTrack, tx: &UncommittedTx, due_heig
         return false;
     };
     let expired = tracked.revert_verified().map(|at| at + tracked.recovery_timeout());
-    if tracked.recovered().or(expired).is_some_and(|end| end < tx.accepted) {
+    if tracked.recovered().or(expired).is_some_and(|end| end <= tx.accepted) {
         return false;
     }
     planned <= tx.accepted + view.run.plan().invariants.max_stall

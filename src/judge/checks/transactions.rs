@@ -64,7 +64,7 @@ impl Check for Transactions {
                 if let Some((hash, height)) = lost.first() {
                     let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
                     let observed = format!(
-                        "the transaction is no longer in that block; the node lost {} in total",
+                        "the node no longer has it there, and has lost {} in total",
                         lost.len()
                     );
                     let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);

@@ -282,9 +282,10 @@ impl Conflict {
         }
     }
 
-    /// Whether the conflict involves at least two nodes, as opposed to one node that changed its hash.
+    /// Whether nodes differ from each other, as opposed to nodes that have all changed their hash in the same way.
     pub(crate) fn is_between_nodes(&self) -> bool {
-        self.last.len() >= 2
+        let has_every_node = |group: &Group| group.members.len() == self.last.len();
+        !self.groups.iter().all(has_every_node) || self.last.values().min() != self.last.values().max()
     }
 
     /// Whether the largest groups are the same size, so that the conflict does not show which nodes are wrong.
