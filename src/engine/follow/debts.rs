@@ -12,6 +12,7 @@ use trialnet_model::record::Record;
 use trialnet_model::record::load::FINALITY_BLOCKS;
 use trialnet_model::record::tx::UncommittedTx;
 
+use super::load_txs::LoadSample;
 use super::results::{lists, record_load_commit};
 use crate::network::Network;
 use crate::tx_results::{POLL_INTERVAL, is_final, read_final_height};
@@ -20,6 +21,9 @@ use crate::tx_results::{POLL_INTERVAL, is_final, read_final_height};
 const WITNESSES: usize = 3;
 /// How many blocks after its acceptance are searched for the transaction of a `tx` step that no lookup finds.
 const SEARCHED_BLOCKS: u64 = 200;
+/// How many transactions follow an overload. A chain that drops a quarter of its transactions at any rate commits all
+/// of these in one run of 18.
+const AFTER_OVERLOAD: usize = 10;
 
 /// Returns the debt for the transaction `hash`, which `node` has just accepted.
 pub(crate) async fn accepted_now(network: &Network, node: &NodeName, hash: &str) -> UncommittedTx {
@@ -52,6 +56,25 @@ pub(crate) async fn wait_for_commits(network: &Network) {
         }
     };
     let _late = tokio::time::timeout(limit.duration(), decided).await;
+}
+
+/// Returns how many transactions the load `id` sends after its end, because overload or a fault may explain its losses.
+pub(crate) async fn count_follow_ups(network: &Network, id: &str, sample: &LoadSample) -> usize {
+    let id = id.to_owned();
+    let txs = network.txs.uncommitted().remove(&id).unwrap_or_default();
+    let classify = move |judge: &Judge| txs.iter().map(|tx| (tx.accepted, judge.debt(&id, tx))).collect();
+    let debts: Vec<_> = network.engine.query(classify).await;
+    let mut needed = 0;
+    for (accepted, debt) in debts {
+        match debt {
+            // The run fails anyway.
+            Debt::Overdue => return 0,
+            Debt::Overload => needed = AFTER_OVERLOAD,
+            Debt::Fault if !sample.has_commit_after(accepted) => needed = needed.max(1),
+            _ => {}
+        }
+    }
+    needed
 }
 
 /// Tracks a transaction that the load `id` has sent after its end, and that `node` has accepted. It counts as a debt,

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{MAX_BATCH, RpcError};
 use trialnet_chain::tasks::join_all;
 use trialnet_chain::{SENDERS, Transactions};
+use trialnet_judge::Judge;
 use trialnet_model::record::load::LoadCounts;
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
@@ -28,7 +29,7 @@ use crate::follow::debts::wait_for_commits;
 use crate::follow::load_txs::LoadSample;
 use crate::inputs::send_generated_load;
 use crate::network::Network;
-use crate::tx_results::report_if_malformed;
+use crate::tx_results::{is_malformed, report_if_malformed};
 
 /// How late a transaction may be sent. A later one is skipped, so that a slow period is not followed by a flood.
 const MAX_DELAY: Duration = Duration::from_secs(2);
@@ -139,6 +140,8 @@ impl Loads {
         wait_for_commits(network).await;
         let loads = lock(&self.plain).clone();
         join_all(loads.iter().map(|load| load.follow_up())).await;
+        let loads = lock(&self.checked).clone();
+        join_all(loads.iter().map(|load| load.follow_up())).await;
         wait_for_commits(network).await;
     }
 }
@@ -215,9 +218,23 @@ impl Generator<'_> {
                 lock(&self.counts).sent += size as u64;
                 let _in_flight = self.uncommitted.begin_request(sender).await;
                 for result in self.transactions.send_load(&network.plan, load, rpc, &numbers).await {
+                    if let Err(error) = &result {
+                        self.report_if_malformed(target, error).await;
+                    }
                     self.on_response(target, due, result);
                 }
             }
+        }
+    }
+
+    /// A node that syncs checks a transaction against an old state, or none, and may reject a valid one as malformed.
+    async fn report_if_malformed(&self, target: usize, error: &RpcError) {
+        let Self { network, load, .. } = self;
+        let (_, reason) = error.to_failure();
+        let node = load.nodes[target].clone();
+        let is_in_sync = move |judge: &Judge| judge.view().is_in_sync(&node);
+        if is_malformed(network, &reason) && network.engine.query(is_in_sync).await {
+            report_if_malformed(network, &load.id, &reason);
         }
     }
 
@@ -243,7 +260,6 @@ impl Generator<'_> {
                     RpcFailure::Timeout => counts.timed_out += 1,
                     _ => counts.refused += 1,
                 }
-                report_if_malformed(self.network, &self.load.id, &reason);
                 counts.error = Some(format!("{}: {reason}", self.load.nodes[target]));
             }
         }

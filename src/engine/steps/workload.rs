@@ -74,6 +74,12 @@ impl CheckedLoad {
         self.shared.flush();
     }
 
+    /// See [`Client::follow_up`].
+    pub(super) async fn follow_up(&self) {
+        self.clients.lock().await[0].follow_up(&self.shared).await;
+        self.shared.flush();
+    }
+
     /// Reads the effects of the operations from every running node, and records them.
     pub(super) async fn audit(&self) {
         Audit::run(&self.shared, &mut self.clients.lock().await, self.first_height).await;

@@ -366,13 +366,20 @@ impl View {
     /// Whether a node responds, and either reports that it is syncing or is at least two blocks behind the quorum.
     #[must_use]
     pub fn is_catching_up(&self, node: &str) -> bool {
-        let track = self
-            .nodes
-            .id_of(node)
-            .map(|node_id| &self.nodes[node_id])
-            .filter(|track| track.is_responding());
-        let sample = track.and_then(|track| track.sample_since(track.process().started_at()));
-        sample.is_some_and(|sample| sample.catching_up || self.quorum_height().saturating_sub(sample.height) >= 2)
+        self.read_is_behind(node) == Some(true)
+    }
+
+    /// Whether a node responds, and is not catching up.
+    #[must_use]
+    pub fn is_in_sync(&self, node: &str) -> bool {
+        self.read_is_behind(node) == Some(false)
+    }
+
+    /// `None` unless the node's current process responds.
+    fn read_is_behind(&self, node: &str) -> Option<bool> {
+        let track = Some(&self.nodes[self.nodes.id_of(node)?]).filter(|track| track.is_responding())?;
+        let sample = track.sample_since(track.process().started_at())?;
+        Some(sample.catching_up || self.quorum_height().saturating_sub(sample.height) >= 2)
     }
 
     /// Returns the highest height that is final on every responding node that is not catching up; 0 if there is none.

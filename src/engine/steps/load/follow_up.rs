@@ -5,17 +5,12 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::sleep;
 use trialnet_chain::SENDERS;
-use trialnet_judge::{Debt, Judge};
 use trialnet_model::Load;
 use trialnet_model::sync::lock;
 
-use crate::follow::debts::track_extra_tx;
+use crate::follow::debts::{count_follow_ups, track_extra_tx};
 use crate::follow::load_txs::LoadSample;
 use crate::network::Network;
-
-/// How many transactions follow an overload. A chain that drops a quarter of its transactions at any rate commits all
-/// of these in one run of 18.
-const AFTER_OVERLOAD: usize = 10;
 
 /// The state of a plain load that outlives its step.
 pub(super) struct StartedLoad {
@@ -50,7 +45,7 @@ impl StartedLoad {
         let Some(transactions) = network.chain.capabilities().transactions else {
             return;
         };
-        let count = self.count_needed().await;
+        let count = count_follow_ups(network, &load.id, &self.sample).await;
         let running = network.engine.query(|judge| judge.view().following_nodes()).await;
         // Each sender keeps its node, which knows the sender's next nonce.
         let senders = (0..SENDERS).map(|sender| (sender, &load.nodes[sender as usize % load.nodes.len()]));
@@ -66,23 +61,5 @@ impl StartedLoad {
                 track_extra_tx(network, &load.id, node, &hash).await;
             }
         }
-    }
-
-    async fn count_needed(&self) -> usize {
-        let id = self.load.id.clone();
-        let txs = self.network.txs.uncommitted().remove(&id).unwrap_or_default();
-        let classify = move |judge: &Judge| txs.iter().map(|tx| (tx.accepted, judge.debt(&id, tx))).collect();
-        let debts: Vec<_> = self.network.engine.query(classify).await;
-        let mut needed = 0;
-        for (accepted, debt) in debts {
-            match debt {
-                // The run fails anyway.
-                Debt::Overdue => return 0,
-                Debt::Overload => needed = AFTER_OVERLOAD,
-                Debt::Fault if !self.sample.has_commit_after(accepted) => needed = needed.max(1),
-                _ => {}
-            }
-        }
-        needed
     }
 }

@@ -22,6 +22,8 @@ use crate::tx_results::{LOOKUP_TIMEOUT, is_malformed, with_advice};
 const CONCURRENT_READS: usize = 8;
 /// After this many unreadable keys, the remaining ones are not read. Each takes a whole timeout.
 const MAX_UNREADABLE: usize = 3;
+/// How many times as long a load waits for its last commit while the blocks hold other transactions.
+const BACKLOG_FACTOR: u32 = 4;
 
 pub(super) struct Audit<'a> {
     shared: &'a Shared,
@@ -281,6 +283,19 @@ async fn look_up_unacknowledged(
     result
 }
 
+/// Whether one of the latest final blocks lists a transaction.
+async fn has_backlog(network: &Network, running: &[NodeName]) -> bool {
+    let Some(node) = running.first() else { return false };
+    let height = network.engine.query(|judge| judge.view().lowest_final_height()).await;
+    for height in height.saturating_sub(1).max(1)..=height {
+        let block = network.rpc[node].block_txs(height).await;
+        if block.is_ok_and(|block| !block.txs.is_empty()) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Continues a load until it has an acknowledged operation, or `timeouts.settle` ends. If the load lasts for the whole
 /// run, a chain that has recovered must also commit one now: empty blocks do not show that it still accepts any.
 async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[NodeName]) -> Result<(), WorkloadEvent> {
@@ -294,12 +309,19 @@ async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[Nod
     let is_active = load.duration.is_none() && load.nodes.iter().any(|node| running.contains(node));
     clients[0].awaited_height = network.engine.query(find_height).await.filter(|_| is_active);
     // A client sends its next transfer only once the previous one is final.
-    let deadline = Instant::now() + (plan.timeouts.settle + plan.network.block_time * depth).duration();
+    let limit = (plan.timeouts.settle + plan.network.block_time * depth).duration();
+    let begun = Instant::now();
     let mut turns = interval(plan.network.block_time.duration());
     let mut was_answered = false;
     while clients[0].awaited_height.is_some() || clients.iter().all(|client| client.acknowledged.is_empty()) {
         let client = &mut clients[0];
-        if Instant::now() > deadline {
+        let may_be_queued = client.has_pending() && !client.has_failed;
+        if begun.elapsed() > limit && may_be_queued && has_backlog(network, running).await {
+            if begun.elapsed() > limit * BACKLOG_FACTOR {
+                let reason = "the chain is still committing other transactions, and none of the load's last ones";
+                return Err(WorkloadEvent::Unread(None, reason.to_owned()));
+            }
+        } else if begun.elapsed() > limit {
             return Err(match (&client.error, &client.rejection) {
                 (Some(error), _) if !was_answered => WorkloadEvent::Unread(None, error.to_string()),
                 (_, Some(reason)) if is_malformed(&shared.network, reason) && !client.was_accepted => {

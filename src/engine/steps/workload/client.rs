@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, interval};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::rpc::{Committed, RpcError};
 use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
@@ -14,6 +14,7 @@ use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, NodeName};
 
+use crate::follow::debts::{count_follow_ups, track_extra_tx};
 use crate::follow::load_txs::LoadSample;
 use crate::follow::results::record_load_commit;
 use crate::network::Network;
@@ -92,7 +93,7 @@ pub(super) struct Client {
     /// Whether a node has accepted any operation.
     pub(super) was_accepted: bool,
     /// Whether any operation has failed in a final block.
-    has_failed: bool,
+    pub(super) has_failed: bool,
     /// Why the last operation was rejected, or failed in its block.
     pub(super) rejection: Option<String>,
     /// The error that kept the client from learning a result in its last turn.
@@ -235,12 +236,31 @@ impl Client {
         shared.observe(WorkloadEvent::Acknowledged(operation, node.clone()));
     }
 
-    async fn send_write(&mut self, shared: &Shared) {
-        let write = Operation {
+    /// Sends the writes that the load's losses call for, one per block time, and tracks them as debts.
+    pub(super) async fn follow_up(&mut self, shared: &Shared) {
+        let Shared { network, load, .. } = shared;
+        let mut turns = interval(network.plan.network.block_time.duration());
+        for _ in 0..count_follow_ups(network, &load.id, &shared.sample).await {
+            turns.tick().await;
+            self.turns += 1;
+            let write = self.current_write();
+            if let Some(hash) = self.submit(shared, write, shared.write_text(write).as_bytes(), 0).await {
+                track_extra_tx(network, &load.id, self.node(shared, 0), &hash).await;
+                self.backlog.push_back((write, hash));
+            }
+        }
+    }
+
+    const fn current_write(&self) -> Operation {
+        Operation {
             client: self.number,
             number: self.turns - 1,
             amount: 0,
-        };
+        }
+    }
+
+    async fn send_write(&mut self, shared: &Shared) {
+        let write = self.current_write();
         match self.submit(shared, write, shared.write_text(write).as_bytes(), 0).await {
             Some(_) if commits_on_send(&shared.network) => {
                 self.awaited_height = None;
