@@ -289,7 +289,7 @@ impl Logs {
             };
             Some((node.clone(), reason))
         };
-        let gaps = join_all(nodes.iter().map(|node| sync(node))).await;
+        let gaps = join_all(nodes.iter().map(sync)).await;
         gaps.into_iter().flatten().collect()
     }
 }

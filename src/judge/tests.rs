@@ -521,7 +521,7 @@ impl Sim {
                 .map(|finalized| finalized.min(height).min(self.highest_finalized[i])),
             hash,
             catching_up: self.syncing == Some(i),
-            version: self.version[i].clone(),
+            version: self.version.get(i).cloned().unwrap_or_default(),
             chain: "c".to_owned(),
         }));
     }

@@ -718,6 +718,8 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("liveness/participation", "src/judge/tests/participation.rs", "a_validator_that_stops_signing_is_a_finding"),
     ("expect/failure", "src/judge/tests/declared_failures.rs", "a_step_that_does_not_fail_as_declared_fails"),
     ("expect/series", "src/judge/tests/series.rs", "a_leak_fails_a_slope_on_its_node_alone"),
+    ("safety/tx-result", "src/judge/tests/facts.rs", "a_node_that_changes_a_result_or_a_state_gets_one_finding"),
+    ("safety/history-lost", "src/judge/tests/facts.rs", "a_hole_is_a_loss_once_it_lasts"),
     ("safety/double-spend", "src/judge/tests/workload.rs", "a_nonce_succeeds_once_with_the_acknowledged_transfer"),
     ("safety/balance", "src/judge/tests/workload.rs", "balances_must_match_the_ledger_and_each_other"),
     ("safety/assertion", "src/judge/tests/assertions.rs", "assertions_need_a_report_a_complete_log_and_no_failure"),

@@ -55,7 +55,10 @@ pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
 /// has reported a commit must find it in its index.
 async fn is_omitted(network: &Network, node: &NodeName, TxResult { hash, height, .. }: &TxResult) -> bool {
     let rpc = &network.rpc[node];
-    if !read_final_height(network, rpc).await.is_ok_and(|reached| reached >= *height) {
+    if !read_final_height(network, rpc)
+        .await
+        .is_ok_and(|reached| reached >= *height)
+    {
         return false;
     }
     let Ok(own) = rpc.block_txs(*height).await else {
@@ -228,7 +231,9 @@ impl<'a> MissingTxs<'a> {
     async fn has_run_since(&self, height: u64) -> bool {
         let node = self.node.clone();
         let engine = &self.network.engine;
-        engine.query(move |judge| judge.view().has_run_since(&node, height)).await
+        engine
+            .query(move |judge| judge.view().has_run_since(&node, height))
+            .await
     }
 
     /// Returns whether an index entry has expired on the whole network.

@@ -63,10 +63,7 @@ impl Check for Transactions {
                 let lost: Vec<_> = lost.iter().filter(|(_, height)| !data.is_withdrawn(*height)).collect();
                 if let Some((hash, height)) = lost.first() {
                     let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
-                    let observed = format!(
-                        "the node no longer has it there, and has lost {} in total",
-                        lost.len()
-                    );
+                    let observed = format!("the node no longer has it there, and has lost {} in total", lost.len());
                     let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
                     ledger.report(view, CheckId::TRANSACTIONS, draft.on_node(node_id).at_height(*height));
                 } else if *unanswered > 0 && (*confirmed > 0 || !data.has_withdrawn()) {

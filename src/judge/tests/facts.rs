@@ -6,7 +6,7 @@ use super::longest_chain::miners;
 use super::*;
 use crate::checks::agreement::table::{AgreementTable, HashMatch, MAX_ROWS};
 
-fn report_result(sim: &mut Sim, i: usize, height: u64, code: u64) {
+pub(super) fn report_result(sim: &mut Sim, i: usize, height: u64, code: u64) {
     let hash = "AB".to_owned();
     sim.push(Record::TxResults {
         id: "l".to_owned(),
@@ -177,6 +177,38 @@ fn a_hole_is_a_loss_once_it_lasts() {
     }
 }
 
+/// Has a node answer twice without its second block, `wait` milliseconds apart, and with its neighbors in between.
+pub(super) fn lack_second_block(sim: &mut Sim, i: usize, wait: u64) {
+    let absence = Record::BlocksAbsent {
+        node: names(&[i]).concat(),
+        heights: vec![2],
+        detail: "no such block".to_owned(),
+    };
+    sim.push(absence.clone());
+    sim.at += wait;
+    sim.headers(i, 1, 1);
+    sim.headers(i, 3, 3);
+    sim.push(absence);
+}
+
+#[test]
+fn a_hole_before_a_stop_is_a_loss_unless_the_block_returns() {
+    let mut sim = Sim::up(&plan(4));
+    sim.run(1000);
+    lack_second_block(&mut sim, 2, 100);
+    assert!(sim.judge.lacks_blocks("validator-2"));
+    sim.run(2600);
+
+    let mut repaired = sim.clone();
+    repaired.headers(2, 2, 2);
+    assert!(!repaired.judge.lacks_blocks("validator-2"));
+    lack_second_block(&mut repaired, 2, 100);
+    assert_eq!(repaired.codes(), [""; 0]);
+
+    lack_second_block(&mut sim, 2, 100);
+    assert_eq!(sim.codes(), ["safety/history-lost"]);
+}
+
 #[test]
 fn a_rollback_withdraws_only_the_heights_above_the_restart() {
     for (restart_height, is_reported) in [(20, true), (10, true), (9, false)] {
@@ -211,7 +243,7 @@ fn the_unread_states_are_requested_before_a_stop_and_counted_after_it() {
     sim.run(600);
     let requests = sim.judge.requests_before_stop("validator-2", 11);
     let heights: Vec<_> = requests.into_iter().map(|request| request.heights).collect();
-    assert_eq!(heights, [vec![1, 8, 9, 10, 11], vec![1, 11]]);
+    assert_eq!(heights, [vec![1, 8, 9, 10, 11], (1..=11).collect()]);
 
     sim.kill(kill, 2);
     sim.restart("k", 2);

@@ -9,6 +9,7 @@ use trialnet_model::plan::ibc::{ChannelEscrow, EscrowedToken};
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
 
+use super::facts::{lack_second_block, report_result};
 use super::*;
 use crate::effects::{effects_of, net_of, sides};
 
@@ -145,6 +146,19 @@ const FAILURES: &[Failure] = &[
                 unanswered: 0,
             });
         },
+    },
+    Failure {
+        codes: &[SafetyTxResult],
+        applies: |cell| !cell.can_split_miners(),
+        provoke: |sim, i| {
+            report_result(sim, i, 2, 0);
+            report_result(sim, i, 2, 1);
+        },
+    },
+    Failure {
+        codes: &[SafetyHistoryLost],
+        applies: |cell| !cell.is_down() && !cell.own.blocks_writes && !cell.can_split_miners(),
+        provoke: |sim, i| lack_second_block(sim, i, 500),
     },
     Failure {
         codes: &[SafetyEscrow],
