@@ -21,7 +21,7 @@ pub(crate) struct LogPipe(Arc<Shared>);
 struct Shared {
     /// The end to read from, which does not block.
     reader: PipeReader,
-    /// Whoever reads from the pipe holds this lock until the bytes are in the log, so that they stay in order.
+    /// A reader of the pipe holds this lock until the bytes are in the log, so that they stay in order.
     copier: Mutex<Copier>,
 }
 
