@@ -226,6 +226,7 @@ async fn observe_all(mut config: Config, output: Output) {
             written: None,
             version: SecondaryQuery::new("version", |rpc| rpc.version()),
             syncing: SecondaryQuery::new("syncing", |rpc| rpc.is_syncing()),
+            is_syncing: true,
         };
         tasks.spawn(poller.run(offset));
     }
@@ -246,6 +247,8 @@ struct Poller {
     written: Option<(PollResult, Ms)>,
     version: SecondaryQuery<String>,
     syncing: SecondaryQuery<bool>,
+    /// The last answer to the `syncing` query. A process counts as syncing until it has given one.
+    is_syncing: bool,
 }
 
 /// The result of a status poll, without timestamps or error text, so that equal results compare equal.
@@ -294,12 +297,16 @@ impl Poller {
         if may_have_restarted {
             self.version.reset();
             self.syncing.reset();
+            self.is_syncing = true;
         }
         let (version, syncing) = tokio::join!(self.version.poll(&self.rpc), self.syncing.poll(&self.rpc));
         if let Some(version) = version {
             status.version = version;
         }
-        status.catching_up = syncing.unwrap_or(status.catching_up);
+        if !self.syncing.is_unanswered() {
+            self.is_syncing = syncing.unwrap_or(status.catching_up);
+        }
+        status.catching_up = self.is_syncing;
         // Before its first block, a node may still be starting.
         if status.height == 0 {
             return Ok(());

@@ -80,6 +80,11 @@ pub trait NodeClient: Send + Sync {
         Box::pin(async { Ok(Vec::new()) })
     }
 
+    /// Returns whether the protocol may execute the same bytes twice, because it leaves replays to the application.
+    fn allows_replays(&self) -> bool {
+        false
+    }
+
     /// Returns whether the client provides one of the series that only some chains have:
     ///
     /// - `proposed`, if [`Self::participants`] has the proposer;

@@ -66,6 +66,11 @@ impl<T: Clone + Send + 'static> SecondaryQuery<T> {
         self.latest.clone()?.0.ok()
     }
 
+    /// Whether a request is in flight, and no earlier response stands in for it.
+    pub(super) const fn is_unanswered(&self) -> bool {
+        self.pending.is_some() && self.latest.is_none()
+    }
+
     fn spawn(&self, rpc: Rpc) -> AbortOnDropHandle<Option<Response<T>>> {
         let request = self.request;
         let sent = Instant::now();

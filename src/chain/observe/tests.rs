@@ -335,6 +335,34 @@ async fn pruned_node_is_read_from_its_earliest_height() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_is_syncing_while_its_answer_is_late() {
+    step_clock();
+    let node = Node(Arc::new(Mutex::new(Fake::at(3))));
+    let answer = |State(node): State<Node>| async move {
+        if node.request_count("/status") % 4 < 2 {
+            tokio::time::sleep(Duration::from_millis(120)).await;
+        }
+        "true"
+    };
+    let router = Router::new().route("/syncing", axum::routing::get(answer));
+    let router = router.fallback(handle).with_state(node.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+    let queries = json!({ "client": "cometbft", "syncing": "/syncing" });
+    let target = Target {
+        node: "n0".to_owned(),
+        endpoint: address.into(),
+        client: serde_json::from_value::<crate::Queries>(queries).unwrap().into(),
+    };
+    let mut net = Net::observe_targets(vec![node], vec![address], vec![target], Ms(20));
+    net.wait_for_polls(0, 40).await;
+    let samples = samples(&net.recorded, "n0");
+    let is_always_syncing = samples.iter().all(|sample| sample.catching_up);
+    assert!(!samples.is_empty() && is_always_syncing, "{samples:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn equal_samples_are_heartbeats() {
     step_clock();
     let mut net = Net::of(vec![Fake::at(3)]).await;

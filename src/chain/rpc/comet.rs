@@ -224,6 +224,10 @@ impl NodeClient for CometClient {
         })
     }
 
+    fn allows_replays(&self) -> bool {
+        true
+    }
+
     fn shows(&self, series: BuiltinSeries) -> bool {
         series != BuiltinSeries::Signed || self.shows_signers
     }

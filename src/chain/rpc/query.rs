@@ -290,6 +290,10 @@ impl NodeClient for QueryClient {
         }
     }
 
+    fn allows_replays(&self) -> bool {
+        self.builtin.as_ref().is_some_and(|builtin| builtin.allows_replays())
+    }
+
     fn shows(&self, series: BuiltinSeries) -> bool {
         let by_builtin = self.builtin.as_ref().is_some_and(|builtin| builtin.shows(series));
         // The IDs of a `validators` query need not be the built-in client's addresses.

@@ -211,26 +211,28 @@ impl LookupLimiter {
     }
 }
 
-/// Selects transactions that are evenly spaced on each node, regardless of the chain's progress.
+/// Selects one of every few transactions of each node, regardless of the chain's progress.
 struct Sampler {
     /// One in this many transactions is selected.
     every: usize,
-    /// For each node, how many more transactions it accepts before one is selected.
-    until: Vec<usize>,
+    /// How many transactions each node has accepted.
+    accepted: Vec<usize>,
 }
 
 impl Sampler {
     fn new(rate: f64, tracked_rate: f64, nodes: usize) -> Self {
-        let every = ((rate / tracked_rate).ceil() as usize).max(1);
-        let until = (0..nodes).map(|node| node * every / nodes).collect();
-        Self { every, until }
+        Self {
+            every: ((rate / tracked_rate).ceil() as usize).max(1),
+            accepted: vec![0; nodes],
+        }
     }
 
     /// Returns whether the next transaction of the node with this index is selected.
     fn select(&mut self, node: usize) -> bool {
-        let left = self.until[node].checked_sub(1);
-        self.until[node] = left.unwrap_or(self.every - 1);
-        left.is_none()
+        let (round, position) = (self.accepted[node] / self.every, self.accepted[node] % self.every);
+        self.accepted[node] += 1;
+        // The position moves in each round, so that the sample does not fall into step with a periodic loss.
+        position == (node * self.every / self.accepted.len() + round) % self.every
     }
 }
 
@@ -245,6 +247,18 @@ mod tests {
             let begun = Instant::now();
             futures::future::join_all((0..80).map(|_| limiter.run(async { result }))).await;
             assert_eq!(begun.elapsed().as_secs(), seconds);
+        }
+    }
+
+    #[test]
+    fn the_sample_meets_every_periodic_loss() {
+        for (rate, period) in [(8.0, 2), (8.0, 4), (8.0, 5), (12.0, 3), (40.0, 2), (40.0, 10)] {
+            let mut sampler = Sampler::new(rate, SAMPLE_RATE, 4);
+            let selected: Vec<usize> = (0..400).filter(|_| sampler.select(0)).collect();
+            for phase in 0..period {
+                let is_met = selected.iter().any(|number| number % period == phase);
+                assert!(is_met, "{phase} of {period} at {rate} per second");
+            }
         }
     }
 

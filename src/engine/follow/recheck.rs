@@ -16,7 +16,9 @@ use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
 
-use super::results::{is_listed, lists, record_results, record_sampled_results, to_result};
+use super::results::{
+    has_run_since, is_harmless_repeat, is_listed, lists, record_results, record_sampled_results, to_result,
+};
 use super::txs::Commit;
 use crate::network::Network;
 use crate::probe::poll_until;
@@ -29,14 +31,17 @@ pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
     if network.engine.query(move |judge| judge.view().has_exited(&name)).await {
         return;
     }
-    let mut rechecks = look_up_commits(network, node).await;
+    // The sample comes first, because it may show that the node's index expires.
+    let mut unfound = Vec::new();
     if network.clients_without_twins().any(|(name, _)| name == node) {
-        let own_commits = network.txs.commits_of(node);
-        for commit in record_sampled_results(network, node).await {
-            if !own_commits.contains(&commit) && is_omitted(network, node, &commit.result).await {
-                let lost = (commit.result.hash, commit.result.height);
-                rechecks.entry(commit.id).or_default().lost.push(lost);
-            }
+        unfound = record_sampled_results(network, node).await;
+    }
+    let mut rechecks = look_up_commits(network, node).await;
+    let own_commits = network.txs.commits_of(node);
+    for commit in unfound {
+        if !own_commits.contains(&commit) && is_omitted(network, node, &commit.result).await {
+            let lost = (commit.result.hash, commit.result.height);
+            rechecks.entry(commit.id).or_default().lost.push(lost);
         }
     }
     for (id, recheck) in rechecks {
@@ -111,7 +116,12 @@ async fn look_up_commits(network: &Network, node: &NodeName) -> BTreeMap<String,
                 let result = to_result(&hash, &tx);
                 confirmed.push(Commit { id, result });
             }
-            Some(Ok(Some(_))) if is_listed(rpc, &hash, height).await => result.confirmed += 1,
+            Some(Ok(Some(tx))) if is_harmless_repeat(rpc, &hash, height, &tx).await => result.confirmed += 1,
+            // The chain has executed it twice, which the judge sees as a changed result.
+            Some(Ok(Some(tx))) if is_listed(rpc, &hash, height).await => {
+                let result = to_result(&hash, &tx);
+                confirmed.push(Commit { id, result });
+            }
             Some(Ok(Some(_))) => result.lost.push((hash, height)),
             Some(Ok(None)) => missing.push((id, hash, height)),
             Some(Err(_)) | None => {
@@ -203,15 +213,18 @@ impl<'a> MissingTxs<'a> {
         final_height.is_ok_and(|reached| reached >= height) && self.rpc.tx(hash).await == Ok(None)
     }
 
-    /// Returns whether the node has lost the index entry of a transaction that its block still lists. The node may have
-    /// a retention of its own, so only an entry that a restart has removed, or that leaves a hole, can be lost.
+    /// Returns whether the node has lost the index entry of a transaction that its block still lists. `None` if all
+    /// entries are gone since a restart: the node may have a retention of its own, which has ended meanwhile.
     async fn is_index_entry_lost(&self, hash: &str, height: u64) -> Option<bool> {
-        if self.oldest_indexed >= height {
-            if self.has_kept_running || self.has_run_since(height).await {
-                lock(&self.network.txs.expiring_nodes).insert(self.node.clone());
+        let Self { network, node, .. } = *self;
+        let is_hole = self.oldest_indexed < height;
+        if !is_hole {
+            if self.has_kept_running || has_run_since(network, node, height).await {
+                lock(&network.txs.expiring_nodes).insert(node.clone());
             }
-            let has_kept_entries = self.oldest_indexed < u64::MAX && !self.has_run_since(self.oldest_indexed).await;
-            let is_expiring = lock(&self.network.txs.expiring_nodes).contains(self.node);
+            let is_expiring = lock(&network.txs.expiring_nodes).contains(node);
+            let has_kept_entries =
+                self.oldest_indexed < u64::MAX && !has_run_since(network, node, self.oldest_indexed).await;
             if is_expiring || has_kept_entries || self.has_expired(hash, height).await? {
                 return Some(false);
             }
@@ -219,21 +232,12 @@ impl<'a> MissingTxs<'a> {
         // A node may rebuild its index after a start.
         loop {
             match self.rpc.tx(hash).await {
-                Ok(None) if Instant::now() > self.deadline => return Some(true),
-                Ok(None) => sleep(self.network.plan.poll_interval().duration()).await,
+                Ok(None) if Instant::now() > self.deadline => return is_hole.then_some(true),
+                Ok(None) => sleep(network.plan.poll_interval().duration()).await,
                 Ok(Some(_)) => return Some(false),
                 Err(_) => return None,
             }
         }
-    }
-
-    /// Whether the node's process has run since before the block at `height`.
-    async fn has_run_since(&self, height: u64) -> bool {
-        let node = self.node.clone();
-        let engine = &self.network.engine;
-        engine
-            .query(move |judge| judge.view().has_run_since(&node, height))
-            .await
     }
 
     /// Returns whether an index entry has expired on the whole network.

@@ -6,6 +6,7 @@ use trialnet_chain::rpc::{BlockTxs, Committed, Rpc};
 use trialnet_model::NodeName;
 use trialnet_model::record::Record;
 use trialnet_model::record::tx::TxResult;
+use trialnet_model::sync::lock;
 
 use super::txs::Commit;
 use crate::network::Network;
@@ -60,17 +61,36 @@ pub(crate) async fn record_sampled_results(network: &Network, node: &NodeName) -
             }
             _ => continue,
         };
-        if tx.height == result.height || !is_listed(rpc, &result.hash, result.height).await {
+        if tx.height == result.height || !is_harmless_repeat(rpc, &result.hash, result.height, &tx).await {
             let result = to_result(&result.hash, &tx);
             found.push(Commit { id, result });
         }
     }
     record_results(network, node, found);
+    if let Some(Commit { result, .. }) = unfound.last()
+        && has_run_since(network, node, result.height).await
+        && is_listed(rpc, &result.hash, result.height).await
+    {
+        lock(&network.txs.expiring_nodes).insert(node.clone());
+    }
     unfound
 }
 
-/// Whether the node's block at `height` lists the transaction `hash`. A chain may include the same bytes twice, and
-/// its index then names only one of the blocks.
+/// Whether the process of `node` has run since before the block at `height`.
+pub(super) async fn has_run_since(network: &Network, node: &NodeName, height: u64) -> bool {
+    let (node, engine) = (node.clone(), &network.engine);
+    engine
+        .query(move |judge| judge.view().has_run_since(&node, height))
+        .await
+}
+
+/// Whether `tx` is a harmless second inclusion of the transaction `hash`, which the block at `height` still lists. A
+/// node's index names only one of the blocks.
+pub(super) async fn is_harmless_repeat(rpc: &Rpc, hash: &str, height: u64, tx: &Committed) -> bool {
+    (tx.code != 0 || rpc.allows_replays()) && is_listed(rpc, hash, height).await
+}
+
+/// Whether the node's block at `height` lists the transaction `hash`.
 pub(super) async fn is_listed(rpc: &Rpc, hash: &str, height: u64) -> bool {
     let block = rpc.block_txs(height).await;
     block.is_ok_and(|block| lists(&block, hash))

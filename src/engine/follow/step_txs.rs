@@ -11,7 +11,7 @@ use trialnet_model::{Ms, NodeName};
 
 use super::debts::accepted_now;
 use super::recheck::MissingTxs;
-use super::results::is_listed;
+use super::results::is_harmless_repeat;
 use crate::network::Network;
 use crate::tx_results::{LOOKUP_TIMEOUT, POLL_INTERVAL, commits_on_send, is_final, record_tx_failure};
 
@@ -156,7 +156,7 @@ async fn is_new_result(rpc: &Rpc, hash: &str, reported: Option<(u64, u64)>, tx: 
     match reported {
         None => true,
         Some((height, code)) if height == tx.height => code != tx.code,
-        Some((height, _)) => !is_listed(rpc, hash, height).await,
+        Some((height, _)) => !is_harmless_repeat(rpc, hash, height, tx).await,
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct TxTracker {
     uncommitted: Mutex<BTreeMap<String, Vec<UncommittedTx>>>,
     /// The height up to which the nodes' transaction indexes have been shown to have expired.
     pub(super) expired_index: AtomicU64,
-    /// The nodes that have dropped an index entry without a restart, and kept its block.
+    /// The nodes that have lacked the index entry of a listed transaction, although no restart can have removed it.
     pub(super) expiring_nodes: Mutex<BTreeSet<NodeName>>,
 }
 

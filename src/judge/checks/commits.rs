@@ -150,19 +150,22 @@ impl Commits {
             };
             by_debt.entry(debt).or_default().push(tx);
         }
-        let missing = txs.len();
-        for (debt, txs) in by_debt {
+        for (debt, group) in by_debt {
             // The newest transactions are not overdue yet, but they belong to the share that the chain has dropped.
-            let count = if debt == Debt::Overdue { missing } else { txs.len() };
-            let lost = describe_share(view, step, id, count);
+            let counted = if debt == Debt::Overdue {
+                txs.iter().collect()
+            } else {
+                group.clone()
+            };
+            let lost = describe_share(view, step, id, &counted);
             let obligation = match debt {
                 Debt::Expected => continue,
                 Debt::Overdue => {
                     self.has_unpaid_debts = true;
-                    ledger.report(view, COMMITS, overdue_draft(view, step, &lost, txs[0]));
+                    ledger.report(view, COMMITS, overdue_draft(view, step, &lost, group[0]));
                     continue;
                 }
-                Debt::Open => Obligation::unchecked(undecided_draft(view, step, &lost, txs[0])),
+                Debt::Open => Obligation::unchecked(undecided_draft(view, step, &lost, group[0])),
                 Debt::Overload => Obligation::waived(format!("{lost}, under overload")),
                 Debt::Fault => Obligation::waived(format!("{lost}, after a fault on the accepting node")),
                 Debt::NoBlocks => Obligation::waived(format!("{lost}, and the chain need not make more blocks")),
@@ -221,11 +224,20 @@ fn overlaps_wait(view: &View, tracked: &FaultTrack, tx: &UncommittedTx, due_heig
 }
 
 /// Says how many of the transactions of `step` were not committed.
-fn describe_share(view: &View, step: &Step, id: &str, lost: usize) -> String {
+fn describe_share(view: &View, step: &Step, id: &str, txs: &[&UncommittedTx]) -> String {
     if matches!(step.action, Action::Tx(_)) {
         return format!("transaction \"{id}\" was not committed");
     }
-    let tracked = view.steps[step.index].load().tracked().max(lost);
+    let track = &view.steps[step.index];
+    let is_follow_up = |tx: &UncommittedTx| track.ended().is_some_and(|ended| tx.accepted > ended);
+    let lost = txs.iter().filter(|tx| !is_follow_up(tx)).count();
+    if lost == 0 {
+        return format!(
+            "{} of the transactions that followed \"{id}\" were not committed",
+            txs.len()
+        );
+    }
+    let tracked = track.load().tracked().max(lost);
     let percent = (lost * 100).div_ceil(tracked);
     format!("{percent} % of \"{id}\" was not committed ({lost} of {tracked} tracked transactions)")
 }

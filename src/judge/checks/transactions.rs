@@ -66,7 +66,7 @@ impl Check for Transactions {
                     let observed = format!("the node no longer has it there, and has lost {} in total", lost.len());
                     let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
                     ledger.report(view, CheckId::TRANSACTIONS, draft.on_node(node_id).at_height(*height));
-                } else if *unanswered > 0 && (*confirmed > 0 || !data.has_withdrawn()) {
+                } else if *unanswered > 0 && (*confirmed > 0 || !data.is_withdrawn(0)) {
                     self.unanswered.push(unanswered_draft(view, id, node_id, *unanswered));
                 } else if *confirmed > 0 {
                     ledger.record(view, CheckId::TRANSACTIONS, Some(node_id), Evaluation::Fine);
@@ -124,7 +124,7 @@ impl Check for Transactions {
 
 fn unanswered_draft(view: &View, id: &str, node: NodeId, count: u64) -> DraftFinding {
     let expected = format!("a second lookup of each committed transaction of \"{id}\"");
-    let observed = format!("the node did not answer {count} of the lookups");
+    let observed = format!("the node did not answer {count} of the lookups, or a restart has emptied its index");
     DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(node)
 }
 

@@ -243,7 +243,15 @@ fn the_unread_states_are_requested_before_a_stop_and_counted_after_it() {
     sim.run(600);
     let requests = sim.judge.requests_before_stop("validator-2", 11);
     let heights: Vec<_> = requests.into_iter().map(|request| request.heights).collect();
-    assert_eq!(heights, [vec![1, 8, 9, 10, 11], (1..=11).collect()]);
+    assert_eq!(
+        heights,
+        [
+            vec![1, 8, 9, 10, 11],
+            vec![1, 11],
+            (2..=10).collect(),
+            (2..=7).collect()
+        ]
+    );
 
     sim.kill(kill, 2);
     sim.restart("k", 2);

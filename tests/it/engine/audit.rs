@@ -218,10 +218,10 @@ async fn an_index_that_all_nodes_lose_in_a_restart_has_not_expired() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_index_that_one_node_loses_in_a_restart_has_not_expired_although_its_blocks_are_whole() {
+async fn an_index_that_a_restart_empties_on_one_node_with_whole_blocks_may_have_expired() {
     let kill = fault("k", sample::KILL, &["validator-2"], FaultDuration::For(Ms(500)));
     let plan = plan([commit_tx(), vec![wait(3), ("k", kill), wait(9)]].concat());
-    for (from, verdict) in [(From::Step(3), Verdict::SafetyViolated), (From::Start, Verdict::Passed)] {
+    for (from, verdict) in [(From::Step(3), Verdict::Inconclusive), (From::Start, Verdict::Passed)] {
         let defects = [(from, &[2][..], NodeDefect::IndexExpires(10))];
         run_with_defects(plan.clone(), &defects).await.assert_verdict(verdict);
     }

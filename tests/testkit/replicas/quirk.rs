@@ -45,6 +45,8 @@ pub enum Quirk {
     FailsTxs,
     /// After a restart, the node reports that its earlier transactions have failed.
     RewritesTxResults,
+    /// After a restart, the node reports that its earlier transactions have succeeded again in the next block.
+    RepeatsTxs,
     /// All transactions are dropped instead of being put into a block.
     DropsTxs,
     /// Nine of ten transactions are dropped.

@@ -203,6 +203,9 @@ impl Reader<'_> {
         if has_expired || self.serves(height) != Ok(true) {
             return None;
         }
+        let onset = self.node.onset.filter(|onset| onset.quirk == Quirk::RepeatsTxs);
+        let is_repeated = onset.is_some_and(|onset| onset.is_before_restart(height)) && height < self.height();
+        let height = height + u64::from(is_repeated);
         Some(Committed {
             height,
             code: self.fails_txs(height).into(),

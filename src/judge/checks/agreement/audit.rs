@@ -30,8 +30,8 @@ const MIN_REREAD: u64 = 10;
 const MAX_REQUESTED: usize = 2000;
 /// The most heights of one kind that are read from a node before a step stops it.
 const MAX_BEFORE_STOP: usize = 200;
-/// The most evenly spaced headers that are read a second time before a step stops a node.
-const REREAD_BEFORE_STOP: u64 = 100;
+/// The most evenly spaced headers and states that are read a second time before a step stops a node.
+const REREAD_BEFORE_STOP: [u64; 2] = [100, 50];
 /// The audit does not try to read a node that claims more unread heights in a row than this.
 const MAX_UNREAD: u64 = 1_000_000;
 /// A node that reports this many new heights in a row and no header has failed to serve blocks that it had.
@@ -193,7 +193,7 @@ impl Audit {
     pub(super) fn requests_before_stop(&self, view: &View, node: NodeId, head: u64) -> Vec<AuditRequest> {
         let first = first_height(view);
         let nothing = Reported::default();
-        let mut requests = Vec::new();
+        let (mut requests, mut rereads) = (Vec::new(), Vec::new());
         for query in [Query::AppState, Query::Headers] {
             if head < first || !is_required(view, query) {
                 continue;
@@ -205,20 +205,24 @@ impl Audit {
             if reported.pruned_below <= first {
                 heights.insert(first);
             }
-            if query == Query::Headers {
-                // The next process may serve again what this one has lost or changed.
-                let lowest = first.max(reported.pruned_below);
-                let spacing = head.saturating_sub(lowest) / REREAD_BEFORE_STOP + 1;
-                heights.extend((lowest..=head).step_by(usize::try_from(spacing).unwrap_or(usize::MAX)));
-                heights.extend(self.history.absent_heights(node).chain([head]));
-            }
-            requests.push(AuditRequest {
+            let request = |heights: BTreeSet<u64>| AuditRequest {
                 node: view.nodes[node].name().clone(),
                 query,
                 first,
                 heights: heights.into_iter().collect(),
-            });
+            };
+            // The next process may serve again what this one has lost or changed.
+            let lowest = first.max(reported.pruned_below);
+            let spacing = head.saturating_sub(lowest) / REREAD_BEFORE_STOP[usize::from(query == Query::AppState)] + 1;
+            let spaced = (lowest..=head).step_by(usize::try_from(spacing).unwrap_or(usize::MAX));
+            let mut earlier: BTreeSet<u64> = spaced.collect();
+            if query == Query::Headers {
+                earlier.extend(self.history.absent_heights(node).chain([head]));
+            }
+            rereads.push(request(&earlier - &heights));
+            requests.push(request(heights));
         }
+        requests.extend(rereads.into_iter().rev());
         requests
     }
 

@@ -214,6 +214,12 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
         .unless(&[HALTED, NO_BLOCKS, FINALITY_SUSPENDED]),
     restart_defect("hash-changes", Quirk::RewritesHashes, &[OTHER_HASH]).unless(&[DATA_CHANGED]),
     restart_defect("state-changes", Quirk::RewritesStates, &[OTHER_STATE]).unless(&[DATA_CHANGED]),
+    restart_defect("state-changes-until-wipe", Quirk::RewritesStates, &[OTHER_STATE])
+        .then(&[
+            "id = 'repair', restart = { {culprit}, wipe = true, unsafe_double_sign = true }",
+            AWAIT_REPAIR,
+        ])
+        .unless(&[DATA_CHANGED]),
     node_defect("height-regression", Quirk::Regresses, &[&["safety/height-regression", "safety/tx-lost"]]).unless(&[
         Exclusion("the heights of Gasper are not checked", |cell| cell.has_epochs()),
         DATA_CHANGED,
@@ -231,6 +237,7 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
         Exclusion("the ramp may be over", |cell| cell.load.traffic == Traffic::Ramp && cell.onset != Onset::Before),
     ]),
     restart_defect("tx-result-changes", Quirk::RewritesTxResults, &[OTHER_RESULT]).unless(&[NO_TXS, DATA_CHANGED]),
+    restart_defect("tx-succeeds-twice", Quirk::RepeatsTxs, &[OTHER_RESULT]).unless(&[NO_TXS, DATA_CHANGED]),
     chain_defect("commits-no-txs", Quirk::DropsTxs, &[UNCOMMITTED]).unless(&[NO_TXS, RAMP]),
     chain_defect("drops-most-txs", Quirk::DropsMostTxs, &[UNCOMMITTED]).unless(&[NO_RATE, RAMP]),
 

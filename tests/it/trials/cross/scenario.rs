@@ -70,12 +70,13 @@ fn write_network(cell: &Cell) -> String {
     }
     text += "[versions.'2.0']\nbinary = 'simulated'\nreported_version = '2.0'\n";
     text.extend(["[network.chain]\nconsensus = '", cell.consensus.name, "'\n"]);
-    text += &match cell.consensus.model {
+    let parameter = match cell.consensus.model {
         ConsensusModel::LongestChain { depth } => format!("depth = {depth}\n"),
         ConsensusModel::Gasper { slots_per_epoch } => format!("slots_per_epoch = {slots_per_epoch}\n"),
         // No wildcard, so that a new model leads here, and to its row in `CONSENSUS`.
         ConsensusModel::Bft | ConsensusModel::Clique | ConsensusModel::Raft | ConsensusModel::Unknown => String::new(),
     };
+    text += &parameter;
     if cell.is_idle {
         text += "empty_blocks = false\n";
     }
