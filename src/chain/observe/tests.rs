@@ -8,6 +8,7 @@ use axum::http::Uri;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use trialnet_model::definition::query;
 use trialnet_model::record::Header;
 use trialnet_testutil::{HANG_GUARD, Relay, reserve_port, step_clock};
 
@@ -349,11 +350,16 @@ async fn a_node_is_syncing_while_its_answer_is_late() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-    let queries = json!({ "client": "cometbft", "syncing": "/syncing" });
+    let path = "/syncing".to_owned();
+    let mut queries = crate::Queries::from(crate::BuiltinClient::Cometbft);
+    queries.syncing = Some(query::Query {
+        request: query::Request::new("rpc", query::Operation::Http { path, body: None }),
+        pointer: String::new(),
+    });
     let target = Target {
         node: "n0".to_owned(),
         endpoint: address.into(),
-        client: serde_json::from_value::<crate::Queries>(queries).unwrap().into(),
+        client: queries.into(),
     };
     let mut net = Net::observe_targets(vec![node], vec![address], vec![target], Ms(20));
     net.wait_for_polls(0, 40).await;

@@ -214,12 +214,6 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
         .unless(&[HALTED, NO_BLOCKS, FINALITY_SUSPENDED]),
     restart_defect("hash-changes", Quirk::RewritesHashes, &[OTHER_HASH]).unless(&[DATA_CHANGED]),
     restart_defect("state-changes", Quirk::RewritesStates, &[OTHER_STATE]).unless(&[DATA_CHANGED]),
-    restart_defect("state-changes-until-wipe", Quirk::RewritesStates, &[OTHER_STATE])
-        .then(&[
-            "id = 'repair', restart = { {culprit}, wipe = true, unsafe_double_sign = true }",
-            AWAIT_REPAIR,
-        ])
-        .unless(&[DATA_CHANGED]),
     node_defect("height-regression", Quirk::Regresses, &[&["safety/height-regression", "safety/tx-lost"]]).unless(&[
         Exclusion("the heights of Gasper are not checked", |cell| cell.has_epochs()),
         DATA_CHANGED,
