@@ -267,7 +267,8 @@ impl RunDriver {
             // The transaction of the last step may still fail in its block.
             let txs = Arc::clone(&network.txs);
             let has_results = move |_: &Judge| !txs.has_pending();
-            engine.wait_until(self.plan.invariants.max_stall, has_results).await;
+            let limit = self.plan.invariants.max_stall.min(timeouts.settle);
+            engine.wait_until(limit, has_results).await;
         }
         // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.
         let is_settled = |judge: &Judge| judge.view().is_settled() || judge.is_settle_over();

@@ -17,6 +17,7 @@ use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record, Sample};
 use trialnet_model::verdict::Class;
 
+use crate::checks::processes::find_failed_execution;
 use crate::excuses::restarts::find_late_restart;
 use crate::excuses::starvation::{Starvation, tolerable_delay};
 use crate::findings::{DraftFinding, Symptom};
@@ -49,6 +50,8 @@ pub(crate) enum Cause {
     HeldSync,
     /// Trialnet has killed a node before it had shut down. The condition ends when the node has a block again.
     ForcedKill,
+    /// The host could not execute a node's binary.
+    CannotExecute,
     /// A service has exited.
     ServiceExit,
     /// Trialnet could not read which validators signed the latest blocks.
@@ -79,9 +82,11 @@ impl Excuse {
             | Cause::ForcedKill
             | Cause::UnreadSigners
             | Cause::UndecidedBranch => Class::Inconclusive,
-            Cause::Exhaustion | Cause::Disconnection | Cause::FailedFault(_) | Cause::ServiceExit => {
-                Class::Infrastructure
-            }
+            Cause::Exhaustion
+            | Cause::Disconnection
+            | Cause::FailedFault(_)
+            | Cause::CannotExecute
+            | Cause::ServiceExit => Class::Infrastructure,
         }
     }
 
@@ -121,7 +126,9 @@ impl Excuse {
             Cause::Starvation | Cause::LateRestart | Cause::HeldSync => blames_chain && is_deadline,
             // A node must survive the loss of its peers, so an exit is not excused.
             Cause::Disconnection => blames_chain && is_deadline && draft.detected >= self.from,
-            Cause::Exhaustion => blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from,
+            Cause::Exhaustion | Cause::CannotExecute => {
+                blames_chain && draft.symptom != Symptom::WrongValue && draft.detected >= self.from
+            }
             // An expectation describes the chain under the declared faults, so it says nothing under others.
             Cause::FailedFault(fault) => {
                 let is_expectation = draft
@@ -216,6 +223,15 @@ impl Excuses {
                 }
             }
             _ => {}
+        }
+        if let Some(node) = find_failed_execution(view, record) {
+            self.listed.push(Excuse {
+                cause: Cause::CannotExecute,
+                description: format!("the binary of {} could not be executed", view.nodes[node].name()),
+                nodes: vec![node],
+                from: view.run.now(),
+                until: None,
+            });
         }
         if let Some(Change::UnexpectedExit(node)) = view.change
             && view.nodes.is_service(node)

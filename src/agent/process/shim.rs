@@ -1,8 +1,9 @@
 //! The shim that starts every node. It sets the parent-death signal and then executes the node's binary, so that no
 //! node survives its supervisor, even after SIGKILL.
 
-use std::ffi::OsStr;
-use std::io::Write;
+use std::ffi::{CString, OsStr, OsString};
+use std::fs::File;
+use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 
@@ -16,7 +17,7 @@ pub struct ShimArgs {
     pub supervisor: i32,
     /// The binary and its arguments
     #[arg(last = true, required = true)]
-    pub command: Vec<std::ffi::OsString>,
+    pub command: Vec<OsString>,
 }
 
 /// The exit code if the supervisor exited before the parent-death signal was set.
@@ -62,8 +63,36 @@ pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
     let Some((binary, args)) = command.split_first() else {
         return fail(CANNOT_RUN, "the command line names no binary to run");
     };
-    let error = Command::new(binary).args(args).exec();
+    let error = match is_for_another_platform(binary) {
+        true => exec_without_shell(&command),
+        false => Command::new(binary).args(args).exec(),
+    };
     fail(CANNOT_RUN, &format!("cannot run {}: {error}", binary.display()))
+}
+
+/// Whether `binary` is no script, and differs from trialnet's own executable in its ELF signature or machine type.
+fn is_for_another_platform(binary: &OsStr) -> bool {
+    let read_header = |path: &OsStr| {
+        let mut header = [0; 20];
+        File::open(path).ok()?.read_exact(&mut header).ok().map(|()| header)
+    };
+    match (read_header(binary), read_header("/proc/self/exe".as_ref())) {
+        (Some(header), Some(own)) => header.contains(&0) && (header[..4] != own[..4] || header[18..] != own[18..]),
+        _ => false,
+    }
+}
+
+/// Executes `command`, which an emulator may still run. Unlike [`Command`], this does not hand a file that the kernel
+/// rejects to the shell, whose syntax error would look like a crash of the node.
+fn exec_without_shell(command: &[OsString]) -> std::io::Error {
+    let words = command.iter().map(|word| CString::new(word.as_encoded_bytes()));
+    match words.collect::<Result<Vec<_>, _>>() {
+        Ok(words) => {
+            let Err(errno) = nix::unistd::execv(&words[0], &words);
+            errno.into()
+        }
+        Err(error) => error.into(),
+    }
 }
 
 /// Returns the parent's PID according to `/proc`. Unlike `getppid`, this also works if the parent is in an outer PID

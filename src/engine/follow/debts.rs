@@ -7,10 +7,10 @@ use tokio::time::sleep;
 use trialnet_chain::observe::history::read_block_txs;
 use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_judge::{Debt, Judge};
-use trialnet_model::NodeName;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::FINALITY_BLOCKS;
 use trialnet_model::record::tx::UncommittedTx;
+use trialnet_model::{Load, NodeName};
 
 use super::load_txs::LoadSample;
 use super::results::{lists, record_load_commit};
@@ -58,19 +58,20 @@ pub(crate) async fn wait_for_commits(network: &Network) {
     let _late = tokio::time::timeout(limit.duration(), decided).await;
 }
 
-/// Returns how many transactions the load `id` sends after its end, because overload or a fault may explain its losses.
-pub(crate) async fn count_follow_ups(network: &Network, id: &str, sample: &LoadSample) -> usize {
-    let id = id.to_owned();
+/// Returns how many transactions `load` sends after its end, because overload or a fault may explain its losses. They
+/// go to its nodes in turn.
+pub(crate) async fn count_follow_ups(network: &Network, load: &Load, sample: &LoadSample) -> usize {
+    let id = load.id.clone();
     let txs = network.txs.uncommitted().remove(&id).unwrap_or_default();
-    let classify = move |judge: &Judge| txs.iter().map(|tx| (tx.accepted, judge.debt(&id, tx))).collect();
+    let classify = move |judge: &Judge| txs.into_iter().map(|tx| (judge.debt(&id, &tx), tx)).collect();
     let debts: Vec<_> = network.engine.query(classify).await;
     let mut needed = 0;
-    for (accepted, debt) in debts {
+    for (debt, tx) in debts {
         match debt {
             // The run fails anyway.
             Debt::Overdue => return 0,
-            Debt::Overload => needed = AFTER_OVERLOAD,
-            Debt::Fault if !sample.has_commit_after(accepted) => needed = needed.max(1),
+            Debt::Overload => needed = needed.max(AFTER_OVERLOAD),
+            Debt::Fault if !sample.has_commit_after(&tx.node, tx.accepted) => needed = needed.max(load.nodes.len()),
             _ => {}
         }
     }

@@ -2,7 +2,7 @@
 //! succeed, become final, and stay committed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures::future::join;
@@ -51,8 +51,8 @@ pub(crate) struct LoadSample {
     first_inclusion: CancellationToken,
     /// The number of tracked transactions that have failed in a block since the last one that succeeded.
     failures: Arc<AtomicU32>,
-    /// When the newest tracked transaction that has succeeded was accepted, in milliseconds since the start of the run.
-    last_committed: Arc<AtomicU64>,
+    /// When each node accepted the newest of its tracked transactions that have succeeded.
+    last_committed: Arc<Mutex<BTreeMap<NodeName, Ms>>>,
 }
 
 impl LoadSample {
@@ -80,9 +80,9 @@ impl LoadSample {
         }
     }
 
-    /// Whether a tracked transaction has succeeded that was accepted after the time `since`.
-    pub(crate) fn has_commit_after(&self, since: Ms) -> bool {
-        self.last_committed.load(Ordering::Relaxed) > since.0
+    /// Whether a tracked transaction has succeeded that `node` accepted after the time `since`.
+    pub(crate) fn has_commit_after(&self, node: &str, since: Ms) -> bool {
+        lock(&self.last_committed).get(node) > Some(&since)
     }
 
     /// Waits until one of the load's transactions is seen committed, or none is looked for any more.
@@ -153,7 +153,8 @@ impl LoadSample {
                 if tx.code == 0 {
                     let after = Ms::from(begun.elapsed());
                     network.engine.record(Record::Committed { id, after });
-                    self.last_committed.fetch_max(debt.accepted.0, Ordering::Relaxed);
+                    let newest = |last: &mut Ms| *last = debt.accepted.max(*last);
+                    newest(lock(&self.last_committed).entry(node.clone()).or_default());
                     self.first_commit.cancel();
                     self.failures.store(0, Ordering::Relaxed);
                     return;

@@ -420,8 +420,8 @@ async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }
         GateStatus::Waiting(node, observed) => (FindingCode::UpgradeGate, node, observed),
     };
     let nodes = fault.targets.nodes().join(", ");
-    let expected =
-        format!("{nodes} caught up and the network committed {blocks} blocks from height {from}, within {within}");
+    let blocks = trialnet_model::count(blocks, "block");
+    let expected = format!("{nodes} caught up and the network committed {blocks} from height {from}, within {within}");
     Err(BatchError::Failed(vec![FailedCheck {
         code,
         node,

@@ -219,7 +219,8 @@ fn overlaps_wait(view: &View, tracked: &FaultTrack, tx: &UncommittedTx, due_heig
     if tracked.recovered().or(expired).is_some_and(|end| end <= tx.accepted) {
         return false;
     }
-    planned <= tx.accepted + view.run.plan().invariants.max_stall
+    let plan = view.run.plan();
+    planned <= tx.accepted + plan.invariants.max_stall.min(plan.timeouts.settle)
         || tracked.commits().is_none_or(|commits| commits.base <= due_height)
 }
 

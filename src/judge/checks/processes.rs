@@ -44,6 +44,12 @@ impl Check for Restarts {
         }
         let (check, node_id, draft) = match view.change {
             _ if view.run.infra_lost() => return,
+            _ if let Some(node_id) = find_failed_execution(view, record) => {
+                let code = FindingCode::Infra(InfraCode::ExitAtStart);
+                let exit = view.nodes[node_id].process().exit().unwrap_or_default();
+                let draft = DraftFinding::new(code, view.run.now(), "the host can execute the node's binary", exit);
+                (RESTARTS, node_id, draft)
+            }
             Some(Change::UnexpectedExit(_)) if is_expected_refusal(view, record) => return,
             Some(Change::UnexpectedExit(node_id)) if view.nodes[node_id].is_twin() => {
                 (CheckId::FAULTS, node_id, twin_exit_draft(view, node_id))
@@ -84,6 +90,32 @@ impl Check for Restarts {
         }
         vec![Obligations::continuous(RESTARTS, obligations)]
     }
+}
+
+/// Returns the node of a running network whose new process has exited because it could not be executed. The shim,
+/// shells, `env` and the dynamic loader all exit with 126 or 127 then.
+pub(crate) fn find_failed_execution(view: &View, record: &Record) -> Option<NodeId> {
+    let Record::Node {
+        node,
+        event:
+            NodeEvent::Exited {
+                code: Some(126 | 127),
+                requested: false,
+                ..
+            },
+    } = record
+    else {
+        return None;
+    };
+    let node = view.nodes.id_of(node).filter(|node| !view.nodes.is_service(*node))?;
+    let has_responded = view.nodes[node]
+        .sample_since(view.nodes[node].process().started_at())
+        .is_some();
+    // A binary may be on the disk that a fault breaks.
+    let has_disk_fault = view.faults.iter().any(|tracked| {
+        tracked.impact().blocks_writes && tracked.applies_to(node) && tracked.may_be_in_effect(view.run.now())
+    });
+    (view.run.ready().is_some() && !has_responded && !has_disk_fault).then_some(node)
 }
 
 /// Returns why the log of `node` may hide a fatal error, if it may.

@@ -92,6 +92,19 @@ fn only_a_timely_fault_on_the_accepting_node_waives_the_debt() {
 }
 
 #[test]
+fn a_fault_waives_no_transaction_that_is_already_overdue() {
+    let mut plan = tx_plan();
+    plan.invariants.max_stall = Ms::secs(30);
+    let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    let tx = accept(&sim);
+    sim.run(plan.timeouts.settle.0 + BLOCK);
+    sim.kill(kill, 0);
+    sim.restart("k", 0);
+    assert_eq!(sim.judge.debt("t", &tx), Debt::Overdue);
+}
+
+#[test]
 fn a_loss_is_a_measurement_only_while_the_chain_is_busy() {
     // The load ends at 10 s, and the blocks hold its transactions until `busy_until`.
     for (busy_until, lost_at, debt) in [

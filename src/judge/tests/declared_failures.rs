@@ -272,3 +272,33 @@ fn a_regression_after_a_command_in_a_stopped_node_names_changes_data() {
             .contains("if step 2 rolls it back, add `changes_data = true`")
     );
 }
+
+#[test]
+fn a_binary_that_cannot_be_executed_is_no_failure_of_the_chain() {
+    for (code, has_responded, verdict) in [
+        (126, false, Verdict::Infrastructure),
+        (127, false, Verdict::Infrastructure),
+        (127, true, Verdict::LivenessFailed),
+        (1, false, Verdict::LivenessFailed),
+    ] {
+        let mut sim = drill(FindingCode::SafetyAppState);
+        sim.kill(1, 3);
+        sim.run(400);
+        sim.restart("down", 3);
+        if has_responded {
+            sim.run(400);
+        }
+        let exit = NodeEvent::Exited {
+            component: "node".to_owned(),
+            pid: 101,
+            generation: 2,
+            code: Some(code),
+            signal: None,
+            requested: false,
+            tail: Vec::new(),
+            cause: None,
+        };
+        sim.node(3, exit);
+        assert_eq!(sim.tear_down().verdict, verdict, "{code} {has_responded}");
+    }
+}

@@ -45,7 +45,7 @@ impl StartedLoad {
         let Some(transactions) = network.chain.capabilities().transactions else {
             return;
         };
-        let count = count_follow_ups(network, &load.id, &self.sample).await;
+        let count = count_follow_ups(network, load, &self.sample).await;
         let running = network.engine.query(|judge| judge.view().following_nodes()).await;
         // Each sender keeps its node, which knows the sender's next nonce.
         let senders = (0..SENDERS).map(|sender| (sender, &load.nodes[sender as usize % load.nodes.len()]));

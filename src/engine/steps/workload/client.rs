@@ -240,7 +240,7 @@ impl Client {
     pub(super) async fn follow_up(&mut self, shared: &Shared) {
         let Shared { network, load, .. } = shared;
         let mut turns = interval(network.plan.network.block_time.duration());
-        for _ in 0..count_follow_ups(network, &load.id, &shared.sample).await {
+        for _ in 0..count_follow_ups(network, load, &shared.sample).await {
             turns.tick().await;
             self.turns += 1;
             let write = self.current_write();
