@@ -8,6 +8,7 @@
 //! It states the finding's `Symptom`, such as a missed deadline, and the finding's code declares its `Dependency`;
 //! `Excuse::covers` decides from these.
 
+pub(crate) mod execution;
 mod restarts;
 pub(crate) mod starvation;
 
@@ -17,7 +18,7 @@ use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record, Sample};
 use trialnet_model::verdict::Class;
 
-use crate::checks::processes::find_failed_execution;
+use crate::excuses::execution::find_failed_execution;
 use crate::excuses::restarts::find_late_restart;
 use crate::excuses::starvation::{Starvation, tolerable_delay};
 use crate::findings::{DraftFinding, Symptom};

@@ -10,6 +10,7 @@ pub(super) use self::saved_state::is_caused_by_saved_state;
 use self::saved_state::{has_failed_on_saved_state, has_new_settings};
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
+use crate::excuses::execution::find_failed_execution;
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations};
@@ -90,32 +91,6 @@ impl Check for Restarts {
         }
         vec![Obligations::continuous(RESTARTS, obligations)]
     }
-}
-
-/// Returns the node of a running network whose new process has exited because it could not be executed. The shim,
-/// shells, `env` and the dynamic loader all exit with 126 or 127 then.
-pub(crate) fn find_failed_execution(view: &View, record: &Record) -> Option<NodeId> {
-    let Record::Node {
-        node,
-        event:
-            NodeEvent::Exited {
-                code: Some(126 | 127),
-                requested: false,
-                ..
-            },
-    } = record
-    else {
-        return None;
-    };
-    let node = view.nodes.id_of(node).filter(|node| !view.nodes.is_service(*node))?;
-    let has_responded = view.nodes[node]
-        .sample_since(view.nodes[node].process().started_at())
-        .is_some();
-    // A binary may be on the disk that a fault breaks.
-    let has_disk_fault = view.faults.iter().any(|tracked| {
-        tracked.impact().blocks_writes && tracked.applies_to(node) && tracked.may_be_in_effect(view.run.now())
-    });
-    (view.run.ready().is_some() && !has_responded && !has_disk_fault).then_some(node)
 }
 
 /// Returns why the log of `node` may hide a fatal error, if it may.
