@@ -215,7 +215,6 @@ impl Collector {
         Follower {
             api: self.api.clone(),
             pods: self.pods.clone(),
-            node: node.to_owned(),
             pod: pod.to_owned(),
             container: container.to_owned(),
             path: log_path(&self.dir, node, container),

@@ -31,7 +31,6 @@ const ATTEMPTS: usize = 4;
 pub(super) struct Follower {
     pub(super) api: Api<Pod>,
     pub(super) pods: PodWatcher,
-    pub(super) node: String,
     pub(super) pod: String,
     pub(super) container: String,
     pub(super) path: PathBuf,
@@ -105,7 +104,8 @@ impl Follower {
 
     pub(super) fn current(&self) -> Option<Container> {
         self.pods.with_view(|view| {
-            let pod = view.pods.get(&self.pod).or_else(|| view.pod_of(&self.node))?;
+            // A replacement with another name, as in a Deployment, has a follower of its own.
+            let pod = view.pods.get(&self.pod)?;
             pod.container(&self.container).cloned()
         })
     }
