@@ -99,8 +99,8 @@ pub fn render_network(
         if let Some(path) = definition.genesis.as_ref().filter(|_| has_run) {
             overrides::apply_genesis(&mut spec, path, plan, &variables)?;
         }
-        for component in spec.components.iter_mut().filter(|_| node.is_twin()) {
-            // The twin gets these from its validator's volume, and a start must not overwrite them.
+        for component in spec.components.iter_mut().filter(|_| node.double_signs_as().is_some()) {
+            // The node gets these from its validator's volume, and a start must not overwrite them.
             (component.files).retain(|file| !definition.key_files.iter().any(|key| file.path.starts_with(key)));
         }
         if let Some(first) = rendered.nodes.first() {

@@ -91,12 +91,7 @@ impl<'a> Converter<'a> {
         // The data of a killed validator may lack the conversion, so that is an error.
         ops.nodes.control(node, ProcessOp::Stop(limits, None)).await?;
 
-        let others = self
-            .plan
-            .network
-            .nodes
-            .iter()
-            .filter(|other| other.name != *node && !other.is_twin());
+        let others = self.plan.network.permanent_nodes().filter(|other| other.name != *node);
         let others: Vec<&str> = others.map(|other| other.name.as_str()).collect();
         if !others.is_empty() {
             let paths = self.chain.definition(&self.plan.network).data_files;

@@ -192,7 +192,7 @@ impl RunDriver {
                     .faults
                     .current_plan()
                     .every_fault()
-                    .any(|fault| fault.impact().discards_writes)
+                    .any(|fault| fault.impact().discards_writes())
                 {
                     // A node has `timeouts.settle` to execute a write that it does not return yet.
                     let _late = timeout(

@@ -219,7 +219,7 @@ pub(crate) async fn record_disputed_block(network: &Network) {
         return;
     };
     let read = async |(node, rpc): (&NodeName, &Rpc)| Some((node.clone(), rpc.block_txs(height).await.ok()?.txs));
-    if let Some((node, txs)) = join_all(network.clients_without_twins().map(read))
+    if let Some((node, txs)) = join_all(network.permanent_clients().map(read))
         .await
         .into_iter()
         .flatten()

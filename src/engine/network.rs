@@ -145,9 +145,9 @@ impl Network {
         first.map_or("", |node| &node.name)
     }
 
-    /// Returns the RPC clients of all nodes except twins, whose data and presence change with the faults.
-    pub(crate) fn clients_without_twins(&self) -> impl Iterator<Item = (&NodeName, &Rpc)> {
-        let nodes = self.plan.network.nodes.iter().filter(|node| !node.is_twin());
+    /// Returns the RPC clients of the nodes whose data and presence do not depend on a fault.
+    pub(crate) fn permanent_clients(&self) -> impl Iterator<Item = (&NodeName, &Rpc)> {
+        let nodes = self.plan.network.permanent_nodes();
         nodes.filter_map(|node| self.rpc.get_key_value(&node.name))
     }
 

@@ -414,6 +414,11 @@ pub(crate) fn validators(plan: &Plan, chain: &dyn Chain, keys: &ExternalKeys) ->
         let key = validator_key(chain, plan, keys, &node.name)?;
         Some((key.address.to_uppercase(), node.name.clone()))
     };
-    let owners = plan.network.nodes.iter().filter(|node| !node.is_twin());
+    // A double signer has its validator's address, which must map to the validator.
+    let owners = plan
+        .network
+        .nodes
+        .iter()
+        .filter(|node| node.double_signs_as().is_none());
     owners.filter_map(named).collect()
 }

@@ -62,7 +62,7 @@ pub(crate) use self::services::Services;
 use self::snapshots::snapshot;
 use self::state_sync::state_sync_specs;
 use self::triggers::{TriggerWait, release_held_sync};
-use self::twins::expect_twin_exit;
+use self::twins::expect_refusals;
 use self::txs::{Transactions, poll_for_expectation};
 use self::upgrade::Upgrades;
 use crate::backend::KubeNodeDisruption;
@@ -427,7 +427,7 @@ impl StepRunner {
             .await
             .map_err(|error| failed(error.into()))?;
         // A background fault must be planned before the next step begins.
-        if fault.impact().terminates_processes && !step.background {
+        if fault.impact().terminates_processes() && !step.background {
             Box::pin(read_before_stop(&self.network, step, &targets)).await;
         }
         self.network
@@ -435,11 +435,6 @@ impl StepRunner {
             .inject(fault.clone(), targets)
             .await
             .map_err(failed)?;
-        if let Some(refusal) = fault.twin_refusal() {
-            for twin in fault.twins() {
-                Box::pin(expect_twin_exit(&self.network, &twin, refusal)).await?;
-            }
-        }
-        Ok(())
+        Box::pin(expect_refusals(&self.network, fault)).await
     }
 }

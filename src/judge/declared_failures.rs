@@ -38,7 +38,7 @@ impl DeclaredFailure {
         let is_failed = |node: NodeId| {
             findings.iter().any(|finding| match finding.node {
                 Some(named) => named == node && (is_of_chain || code.family() == "upgrade"),
-                None => is_of_chain && view.nodes[node].started() && !view.nodes[node].is_twin(),
+                None => is_of_chain && view.nodes[node].started() && !view.nodes[node].is_started_by_fault(),
             })
         };
         Self {

@@ -57,9 +57,9 @@ pub(crate) struct Obligations {
     list: Vec<(Subject, Obligation)>,
 }
 
-/// Returns one obligation for each node other than a twin, which exists only as a part of a fault.
+/// Returns one obligation for each node, except those that exist only as a part of a fault.
 pub(crate) fn each_node(view: &View, obligation: impl Fn(NodeId) -> Obligation) -> Vec<(Subject, Obligation)> {
-    let nodes = view.nodes.ids_where(|node| !view.nodes[node].is_twin());
+    let nodes = view.nodes.ids_where(|node| !view.nodes[node].is_started_by_fault());
     nodes.into_iter().map(|node| (Some(node), obligation(node))).collect()
 }
 

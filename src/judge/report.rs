@@ -46,7 +46,7 @@ impl Judge {
         let faults = view
             .faults
             .iter()
-            .filter(|tracked| tracked.planned().is_some() || !tracked.impact().upgrades);
+            .filter(|tracked| tracked.planned().is_some() || !tracked.impact().upgrades());
         let starvation = self.ledger.findings().starvation();
         let load = LoadView::all_periods(view, starvation);
         Report {

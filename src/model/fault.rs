@@ -13,6 +13,7 @@ pub mod link;
 mod mechanism;
 pub mod misbehave;
 pub mod timeline;
+pub mod twin;
 pub mod volume;
 
 use std::collections::BTreeMap;
@@ -105,24 +106,6 @@ impl Fault {
     #[must_use]
     pub fn impact(&self) -> Impact {
         Impact::of(&self.disruptions)
-    }
-
-    /// Returns the names of the twins that run while the fault is active.
-    #[must_use]
-    pub fn twins(&self) -> Vec<NodeName> {
-        let validators = self.targets.nodes().iter().filter(|_| self.impact().twins);
-        validators.map(|name| crate::Node::twin_name(name)).collect()
-    }
-
-    /// Returns the text of the error with which the fault's twins must exit; `None` if they must run.
-    #[must_use]
-    pub fn twin_refusal(&self) -> Option<&str> {
-        self.disruptions.iter().find_map(|disruption| {
-            let Disruption::Twin { refusal, .. } = disruption else {
-                return None;
-            };
-            refusal.as_deref()
-        })
     }
 
     /// Returns the fault's disruptions of links.

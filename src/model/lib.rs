@@ -47,7 +47,7 @@ pub use plan::step::*;
 pub use plan::stop::{STOP_GRACE, StopLimits};
 pub use plan::{
     BLOCKED_DRAIN_TIME, DRAIN_TIMEOUT, FORMAT, LEADER_TIMEOUT, MAX_API_OUTAGE, OUTAGE_TIMEOUT, Outcome,
-    PORT_FORWARD_TIMEOUT, Plan, REMOVAL_TIME, REPEAT_MARGIN, StepQuorum, TWIN_SYNC_TIMEOUT, Timeouts,
+    PORT_FORWARD_TIMEOUT, Plan, REMOVAL_TIME, REPEAT_MARGIN, StepQuorum, Timeouts,
 };
 pub use stored::STORED_FORMAT;
 

@@ -152,8 +152,6 @@ pub const PORT_FORWARD_TIMEOUT: Ms = Ms::secs(30);
 pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);
 /// How long a cluster node may take to stop or pause in a `node_failure` fault.
 pub const OUTAGE_TIMEOUT: Ms = Ms::secs(15);
-/// How long a `twin` fault waits for a twin to catch up with its validator.
-pub const TWIN_SYNC_TIMEOUT: Ms = Ms::secs(30);
 
 /// How long a drain with `expect_blocked` retries an eviction, which must be refused throughout.
 pub const BLOCKED_DRAIN_TIME: Ms = Ms::secs(10);
@@ -194,16 +192,16 @@ impl Plan {
         indices.into_iter().filter_map(name).collect()
     }
 
-    /// Returns the index of each twin, with the index of its validator.
-    pub fn twins(&self) -> impl Iterator<Item = (usize, usize)> {
+    /// Returns the index of each node that [double-signs](Node::double_signs_as), with the index of its validator.
+    pub fn double_signers(&self) -> impl Iterator<Item = (usize, usize)> {
         let nodes = self.network.nodes.iter().enumerate();
-        nodes.filter_map(|(twin, node)| Some((twin, self.node_index(node.twin_of.as_ref()?)?)))
+        nodes.filter_map(|(index, node)| Some((index, self.node_index(node.double_signs_as()?)?)))
     }
 
-    /// Returns whether this target index belongs to a twin.
+    /// Returns whether this target index belongs to a node that [only a fault starts](Node::is_started_by_fault).
     #[must_use]
-    pub fn is_twin(&self, index: usize) -> bool {
-        self.network.nodes.get(index).is_some_and(Node::is_twin)
+    pub fn is_started_by_fault(&self, index: usize) -> bool {
+        self.network.nodes.get(index).is_some_and(Node::is_started_by_fault)
     }
 
     /// Returns the faults of the steps, in order.
@@ -293,9 +291,10 @@ impl Plan {
         self.saved_plan().map_or(self, Self::genesis_plan)
     }
 
-    /// Returns the nodes and services whose data belongs to a saved state: all but twins and gateways.
+    /// Returns the nodes and services whose data belongs to a saved state: the permanent nodes, and all
+    /// services but gateways.
     pub fn lasting_names(&self) -> impl Iterator<Item = &NodeName> {
-        let nodes = self.network.nodes.iter().filter(|node| !node.is_twin());
+        let nodes = self.network.permanent_nodes();
         let services = self.services.iter().filter(|service| !service.is_gateway);
         (nodes.map(|node| &node.name)).chain(services.map(|service| &service.name))
     }
@@ -371,7 +370,7 @@ impl Plan {
     #[must_use]
     pub fn max_repeat_delay(&self, fault: &Fault) -> Ms {
         let impact = fault.impact();
-        if impact.terminates_processes || impact.explains_exit {
+        if impact.terminates_processes() || impact.explains_exit() {
             self.timeouts.start
         } else {
             MAX_REPEAT_DELAY
@@ -382,26 +381,26 @@ impl Plan {
     #[must_use]
     pub fn max_injection_time(&self, fault: &Fault) -> Ms {
         let impact = fault.impact();
-        let mut time = Ms::secs(5) + impact.injection_time;
+        let mut time = Ms::secs(5) + impact.injection_time();
         if matches!(fault.targets, crate::Targets::Leader { .. }) {
             time = time + crate::LEADER_TIMEOUT;
         }
         // The restart of a container is visible only after the kubelet reports it.
-        if impact.keeps_dead && self.auto_restarts(fault) {
+        if impact.keeps_dead() && self.auto_restarts(fault) {
             time = time + crate::REMOVAL_TIME;
         }
-        if impact.waits_for_height {
+        if impact.waits_for_height() {
             time = time + self.timeouts.run;
         }
         time
     }
 
     /// Returns the indices of the nodes that a fault affects: for a partition, the nodes outside the side with the most
-    /// voting power; for a `twin` fault, the twins; for any other fault, its targets.
+    /// voting power; for a fault that starts nodes, those nodes; for any other fault, its targets.
     #[must_use]
     pub fn affected_nodes(&self, fault: &Fault) -> BTreeSet<usize> {
-        if fault.impact().twins {
-            return self.node_indices(&fault.twins());
+        if fault.impact().starts_double_signers() {
+            return self.node_indices(&fault.started_nodes());
         }
         let powers: Vec<u64> = self.network.nodes.iter().map(|node| node.power).collect();
         let cut_off = crate::quorum::effects::cut_off_nodes(self, fault, &powers);
@@ -413,7 +412,7 @@ impl Plan {
     /// Kubernetes recreates removed pods and restarts dead containers. Nothing restarts a local process automatically.
     #[must_use]
     pub fn auto_restarts(&self, fault: &Fault) -> bool {
-        let pods = fault.impact().removes_pods || self.backend.properties().restarts_processes;
+        let pods = fault.impact().removes_pods() || self.backend.properties().restarts_processes;
         fault.duration == FaultDuration::UntilKubeletRestart && pods
     }
 
@@ -431,7 +430,7 @@ impl Plan {
     /// Returns whether a fault causes its targets' pods or containers to be replaced.
     #[must_use]
     pub fn replaces_containers(&self, fault: &Fault) -> bool {
-        fault.impact().replaces_containers || self.auto_restarts(fault)
+        fault.impact().replaces_containers() || self.auto_restarts(fault)
     }
 
     /// Returns the operations that the plan's faults need from the node agent (trialnet's privileged DaemonSet).
@@ -541,7 +540,7 @@ impl Plan {
     #[must_use]
     pub fn dedicated_nodes(&self) -> BTreeSet<NodeName> {
         let of_step = |step: &Step| match &step.action {
-            Action::Fault(fault) if fault.impact().on_kube_nodes => fault.targets.nodes().to_vec(),
+            Action::Fault(fault) if fault.impact().acts_on_kube_nodes() => fault.targets.nodes().to_vec(),
             Action::Evict { nodes, drain: true } => nodes.clone(),
             _ => Vec::new(),
         };

@@ -141,9 +141,10 @@ pub struct NetworkModel {
     pub powers: Vec<u64>,
     /// The undirected peer links, as pairs of node indices with the lower first. Every online node relays messages.
     pub links: BTreeSet<(usize, usize)>,
-    /// The validator whose key each twin has, by the twin's index. A twin is down except under [`Effect::Twinned`].
-    pub twins: BTreeMap<usize, usize>,
-    /// The validator that each node with `signs_for` signs for, by node index. Unlike a twin, such a node is honest.
+    /// The validator whose key each [double signer](crate::Node::double_signs_as) has, by the double signer's index.
+    /// Such a node is down except under [`Effect::DoubleSigning`].
+    pub double_signers: BTreeMap<usize, usize>,
+    /// The validator that each node with `signs_for` signs for, by node index. Such a node is honest.
     pub signs_for: BTreeMap<usize, usize>,
     /// The quorum, if it differs from the default of `consensus`.
     pub quorum: Option<QuorumFraction>,
@@ -153,7 +154,7 @@ impl NetworkModel {
     /// Returns the validator whose key `node` signs with. Most nodes sign for themselves.
     #[must_use]
     pub fn validator_of(&self, node: usize) -> usize {
-        let other = self.twins.get(&node).or_else(|| self.signs_for.get(&node));
+        let other = self.double_signers.get(&node).or_else(|| self.signs_for.get(&node));
         other.copied().unwrap_or(node)
     }
 
@@ -181,7 +182,7 @@ impl NetworkModel {
 
     /// Returns whether another node may sign with the same key as `node`.
     fn shares_key(&self, node: usize) -> bool {
-        let mut shared = self.twins.values().chain(self.signs_for.values());
+        let mut shared = self.double_signers.values().chain(self.signs_for.values());
         shared.contains(&self.validator_of(node))
     }
 }
@@ -203,9 +204,9 @@ pub enum Effect {
     /// These nodes may behave arbitrarily and drop the messages that they should relay. Their votes cannot be relied
     /// on.
     Byzantine(BTreeSet<usize>),
-    /// The twins of these validators run. Both instances count as Byzantine, and each can vote on its own side of a
-    /// partition (Bano et al., "Twins: BFT Systems Made Robust", OPODIS 2021).
-    Twinned(BTreeSet<usize>),
+    /// The double signers of these validators run. Both nodes with a key count as Byzantine, and each can vote on its
+    /// own side of a partition.
+    DoubleSigning(BTreeSet<usize>),
 }
 
 /// The result of a quorum calculation.
@@ -239,10 +240,13 @@ pub fn evaluate(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
 }
 
 /// Evaluates `effects` against the budget of a chaos schedule, which keeps a quorum of validators connected. A
-/// validator counts even if it has a twin, or no partition could show the two instances to different honest nodes.
+/// validator counts even if it has a double signer, or no partition could show the two nodes to different honest
+/// nodes.
 #[must_use]
 pub fn evaluate_budget(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
-    let others = effects.iter().filter(|effect| !matches!(effect, Effect::Twinned(_)));
+    let others = effects
+        .iter()
+        .filter(|effect| !matches!(effect, Effect::DoubleSigning(_)));
     evaluate(net, &others.cloned().collect_vec())
 }
 
@@ -287,7 +291,7 @@ pub fn time_at_reduced_pace(net: &NetworkModel, effects: &[Effect], time: Ms) ->
 fn evaluate_unknown(net: &NetworkModel, effects: &[Effect]) -> QuorumAnalysis {
     let vote = |nodes: &BTreeSet<usize>| nodes.iter().any(|node| net.key_power(*node) > 0);
     let harmless = |effect: &Effect| match effect {
-        Effect::Down(nodes) | Effect::Byzantine(nodes) | Effect::Twinned(nodes) => !vote(nodes),
+        Effect::Down(nodes) | Effect::Byzantine(nodes) | Effect::DoubleSigning(nodes) => !vote(nodes),
         Effect::SomeDown { among, count } => *count == 0 || !vote(among),
         Effect::Cut(links) => links.is_empty(),
     };
@@ -469,15 +473,17 @@ impl NetworkState {
             uncertain: Vec::new(),
             weights: QuorumRule::new(net).weights,
         };
-        for (&twin, validator) in &net.twins {
-            let starts = |effect: &Effect| matches!(effect, Effect::Twinned(set) if set.contains(validator));
-            (state.up[twin], state.byzantine[twin]) = (effects.iter().any(starts), true);
+        for (&signer, validator) in &net.double_signers {
+            state.byzantine[signer] = true;
+            state.up[signer] = effects
+                .iter()
+                .any(|effect| matches!(effect, Effect::DoubleSigning(set) if set.contains(validator)));
         }
         let mut cuts = Vec::new();
         for effect in effects {
             match effect {
                 Effect::Down(set) => set.iter().for_each(|node| state.up[*node] = false),
-                Effect::Byzantine(set) | Effect::Twinned(set) => {
+                Effect::Byzantine(set) | Effect::DoubleSigning(set) => {
                     set.iter().for_each(|node| state.byzantine[*node] = true)
                 }
                 Effect::Cut(links) => cuts.push(links),
@@ -690,7 +696,7 @@ fn explain(rule: &QuorumRule<'_>, state: &NetworkState, range: PowerRange, liven
             ExpectedLiveness::Undetermined => format!(", depending on the {misbehaving} that may misbehave"),
         });
     }
-    if rule.net.twins.keys().any(|twin| state.up[*twin]) {
+    if rule.net.double_signers.keys().any(|signer| state.up[*signer]) {
         parts.push(explain_safety(rule, state));
     } else if rule.consensus == ConsensusModel::Bft && misbehaving > 0 && !rule.is_safe_with(misbehaving) {
         let name = rule.safety_limit_name();
@@ -705,7 +711,7 @@ fn explain(rule: &QuorumRule<'_>, state: &NetworkState, range: PowerRange, liven
     parts.concat()
 }
 
-/// States whether the chain may fork while twins run.
+/// States whether the chain may fork while validators double-sign.
 fn explain_safety(rule: &QuorumRule<'_>, state: &NetworkState) -> String {
     let byzantine = (0..state.up.len()).filter(|node| state.up[*node] && state.byzantine[*node]);
     let (power, total) = (rule.weight_of(&byzantine.collect_vec()), rule.total);

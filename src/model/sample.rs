@@ -96,7 +96,7 @@ pub fn fault(id: &str, disruption: Disruption, targets: Targets, duration: Fault
         Disruption::Halt(_) => "halt",
     };
     let mut fault = Fault::new(id, keyword, vec![disruption], targets, duration);
-    if fault.impact().partitions {
+    if fault.impact().partitions() {
         fault.description = "partition {links}".to_owned();
     }
     fault

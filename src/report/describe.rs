@@ -391,10 +391,10 @@ pub fn describe_fault(fault: &Fault) -> String {
     let subject = (fault.description.replace("{targets}", &targets)).replace("{links}", &describe_links(fault));
     let wiped = if fault.wipe { ", wiping data" } else { "" };
     let until = match fault.duration {
-        FaultDuration::UntilKubeletRestart if fault.impact().removes_pods => String::new(),
+        FaultDuration::UntilKubeletRestart if fault.impact().removes_pods() => String::new(),
         FaultDuration::For(duration) => format!(" for {duration}"),
         // No binary for the upgrade is available, so the halt never ends.
-        FaultDuration::UntilHealed if fault.impact().halts_for_upgrade => String::new(),
+        FaultDuration::UntilHealed if fault.impact().halts_for_upgrade() => String::new(),
         FaultDuration::UntilHealed if fault.id == Network::LATENCY_ID => String::new(),
         FaultDuration::UntilHealed => " until healed".to_owned(),
         FaultDuration::UntilKubeletRestart => ", restarted by the kubelet".to_owned(),

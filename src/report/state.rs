@@ -253,7 +253,7 @@ impl RunState {
             .filter(|(_, fault)| fault.targets.iter().any(|target| target == node));
         on_node
             .map(|(id, _)| id)
-            .find(|id| self.plan.fault(id).is_some_and(|fault| fault.impact().blocks_writes))
+            .find(|id| self.plan.fault(id).is_some_and(|fault| fault.impact().blocks_writes()))
     }
 
     /// Returns the number of nodes whose process runs. All of them have responded when the network becomes ready, even

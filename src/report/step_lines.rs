@@ -119,7 +119,7 @@ fn tests_statistic(step: &Step) -> bool {
 /// Returns the first line of a run: `pod-kill: 4 × cometbft 0.38.17 on kind, ready in 5.4s`. `ready` is the time from
 /// the start of the run, or `None` if the network never became ready.
 pub(crate) fn heading(plan: &Plan, provider: Option<Provider>, ready: Option<Ms>) -> String {
-    let nodes = plan.network.nodes.iter().filter(|node| !node.is_twin()).collect_vec();
+    let nodes = plan.network.permanent_nodes().collect_vec();
     let of_version = |version: &String| {
         let number = nodes.iter().filter(|node| node.version == *version).count();
         // The version of attached pods is not the scenario's choice.

@@ -135,7 +135,7 @@ impl Drawn {
     pub(super) fn to_toml(&self, plan: &Plan, nodes: &BTreeSet<usize>) -> String {
         // Each twin is on the other side than its validator.
         let twins = plan
-            .twins()
+            .double_signers()
             .filter(|(_, validator)| self.draft.has_sides() && !nodes.contains(validator));
         let nodes: BTreeSet<usize> = twins.map(|(twin, _)| twin).chain(nodes.iter().copied()).collect();
         let others = &(0..plan.network.nodes.len()).collect::<BTreeSet<_>>() - &nodes;
@@ -250,7 +250,7 @@ impl Generator<'_> {
         }
         // Waiting for the end of a twin would hold up the faults that are meant to run during it.
         let is_reserved = |node| self.reservations.iter().any(|held| held.nodes.contains(&node));
-        let mut twins = self.plan.twins();
+        let mut twins = self.plan.double_signers();
         if twins.all(|(twin, validator)| is_reserved(twin) || !self.params.twinned.contains(&validator)) {
             kinds.sort_by_key(|kind| *kind == "twin");
         }
@@ -361,7 +361,7 @@ pub(super) fn active_time(fault: &Fault) -> Ms {
 
 /// Returns the nodes that a fault on the `chosen` nodes reserves. A validator with a twin can still get other faults.
 fn reserved_nodes(plan: &Plan, fault: &Fault, chosen: &BTreeSet<usize>) -> BTreeSet<usize> {
-    if fault.impact().twins {
+    if fault.impact().starts_double_signers() {
         plan.affected_nodes(fault)
     } else {
         chosen.clone()
@@ -370,7 +370,7 @@ fn reserved_nodes(plan: &Plan, fault: &Fault, chosen: &BTreeSet<usize>) -> BTree
 
 /// Returns the effects of a fault that count against the budget; see [`trialnet_model::quorum::evaluate_budget`].
 fn quorum_effects(plan: &Plan, fault: &Fault) -> Vec<Effect> {
-    if fault.impact().twins {
+    if fault.impact().starts_double_signers() {
         return Vec::new();
     }
     effects_of(plan, fault, &plan.target_indices::<Vec<_>>(fault.targets.nodes()))

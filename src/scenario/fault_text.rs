@@ -82,7 +82,7 @@ pub fn write_fault(plan: &Plan, fault: &Fault) -> Option<String> {
 /// Returns the variants of a fault that affect one node fewer.
 #[must_use]
 pub fn smaller_faults(plan: &Plan, fault: &Fault) -> Vec<Fault> {
-    let affected = match fault.impact().twins {
+    let affected = match fault.impact().starts_double_signers() {
         true => fault.targets.nodes().to_vec(),
         false => plan.node_names(&plan.affected_nodes(fault)),
     };

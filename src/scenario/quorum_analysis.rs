@@ -203,14 +203,14 @@ impl<'a> Analyzer<'a> {
             Action::Fault(fault)
                 if matches!(fault.targets, Targets::Nodes(_)) && fault.impact().needs_running_targets() =>
             {
-                (fault.targets.nodes(), fault.impact().pauses)
+                (fault.targets.nodes(), fault.impact().pauses())
             }
             Action::Tx(tx) => (std::slice::from_ref(&tx.node), false),
             _ => return,
         };
         for (_, other) in self.plan.faults() {
             // Pausing a paused node is allowed and extends the pause.
-            let keeps_down = other.impact().stops_running && !(other.impact().pauses && pauses);
+            let keeps_down = other.impact().stops_running() && !(other.impact().pauses() && pauses);
             if keeps_down
                 && let FaultDuration::For(_) = other.duration
                 && let Some(node) = other.targets.nodes().iter().find(|node| nodes.contains(node))

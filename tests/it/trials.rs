@@ -150,7 +150,7 @@ fn pick_defect(plan: &Plan, rng: &mut SeededRng) -> Defect {
         candidates.push(Defect::Tampered(Tamper::KillNothing));
         candidates.push(Defect::Tampered(Tamper::StartNothing));
     }
-    if has(&|kind| kind.impact().cuts_links) {
+    if has(&|kind| kind.impact().cuts_links()) {
         candidates.push(Defect::Tampered(Tamper::CutNothing));
     }
     if let Some(bypass) = Bypass::draw(plan, rng) {

@@ -114,12 +114,15 @@ impl<'a> NetworkVariables<'a> {
         self
     }
 
-    /// Returns the variables of a node's command line and files. There, a twin has the role of a validator. In setup
+    /// Returns the variables of a node's command line and files. There, a double signer is a validator. In setup
     /// jobs and in `nodes` it is a full node, which keeps it out of the genesis.
     pub(crate) fn of_running_node(&self, index: usize) -> Variables {
         let mut variables = self.of_node(index);
         let table = self.nodes[index].downcast_object_ref::<Table>();
-        if let Some(mut node) = table.filter(|_| self.plan.is_twin(index)).cloned() {
+        if let Some(mut node) = table
+            .filter(|_| self.plan.network.nodes[index].double_signs_as().is_some())
+            .cloned()
+        {
             node.0
                 .insert("role".into(), trialnet_model::Role::Validator.as_str().into());
             variables.0.insert("node".into(), Value::from_object(node));

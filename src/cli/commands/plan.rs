@@ -192,7 +192,7 @@ fn node_table(network: &Network) -> String {
             Role::Full => "full node",
         };
         let starts = match first.start {
-            _ if first.is_twin() => "by a fault",
+            _ if first.is_started_by_fault() => "by a fault",
             Start::Auto => "with the network",
             Start::Manual => "by a step",
         };

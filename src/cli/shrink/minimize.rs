@@ -132,7 +132,7 @@ impl<R: Reducer, F: AsyncFnMut(&[R::Case]) -> Result<Option<usize>>> Minimizer<'
         let reducer = self.reducer;
         let groups_of_nodes = |case: &R::Case| {
             let nodes = reducer.plan(case).into_iter().flat_map(|plan| plan.network.nodes);
-            nodes.filter(|node| !node.is_twin()).map(|node| node.group)
+            nodes.filter(|node| !node.is_started_by_fault()).map(|node| node.group)
         };
         for group in groups_of_nodes(&self.smallest).unique().collect_vec() {
             self.reduce(

@@ -12,18 +12,18 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::misbehave;
-use trialnet_model::fault::volume::SnapshotOp;
+use trialnet_model::record::RpcFailure;
 use trialnet_model::record::process::{ExecutionState, NodeState};
-use trialnet_model::record::{NodeEvent, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{
-    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, Node, NodeName, PORT_FORWARD_TIMEOUT, Plan, ProcessAction,
-    StopLimits, VolumeCondition,
+    DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, PORT_FORWARD_TIMEOUT, Plan, ProcessAction, StopLimits,
+    VolumeCondition,
 };
 
 use super::FaultController;
 use super::desired::{DesiredNode, DesiredRunState, DesiredState};
 use super::state::ActiveFault;
+use super::twins::start_twin;
 use crate::backend::{KubeNodeDisruption, ProcessOp};
 use crate::dispatcher::EngineHandle;
 use crate::probe::{Prober, poll_until};
@@ -31,8 +31,6 @@ use crate::stopping::Stopper;
 
 /// The grace period when a node is restarted to clear its misbehavior.
 const MISBEHAVIOR_GRACE: StopLimits = StopLimits::fixed(Ms(500));
-/// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
-const INITIAL_HOME: &str = "[twin]";
 
 /// Runs an operation on all nodes concurrently.
 pub(super) async fn for_each<'a, Op>(nodes: &'a [NodeName], op: impl Fn(&'a str) -> Op) -> Result<(), InfraError>
@@ -98,7 +96,9 @@ impl Injector {
                 Disruption::Misbehave { behavior, .. } => {
                     for_each(targets, |node| self.set_misbehavior(node, Some(behavior))).await?
                 }
-                Disruption::Twin { copy, .. } => for_each(targets, |node| self.start_twin(node, copy)).await?,
+                Disruption::Twin { copy, .. } => {
+                    for_each(targets, |node| start_twin(&self.prober, &self.engine, node, copy)).await?
+                }
                 Disruption::DiscardWrites { torn } => {
                     let command = if *torn { DiskCommand::Tear } else { DiskCommand::Discard };
                     let disks = ops.disks()?;
@@ -149,7 +149,10 @@ impl Injector {
                     self.clear_misbehavior(&desired.select(nodes, DesiredNode::is_running))
                         .await?
                 }
-                Disruption::Twin { .. } => self.control(&fault.fault.twins(), ProcessOp::Kill(None)).await?,
+                Disruption::Twin { .. } => {
+                    self.control(&fault.fault.started_nodes(), ProcessOp::Kill(None))
+                        .await?
+                }
                 Disruption::DiscardWrites { .. } => {}
                 // Restored above.
                 Disruption::Link(..)
@@ -174,7 +177,7 @@ impl Injector {
         desired: &DesiredState,
     ) -> Result<(), InfraError> {
         let (ops, rules) = (&self.prober.ops, &self.prober.rules);
-        if fault.impact.on_links {
+        if fault.impact.acts_on_links() {
             let links = desired.link_state();
             rules.begin_update(links.packets.clone());
             ops.links.set_links(&links).await?;
@@ -276,20 +279,6 @@ impl Injector {
         let result = result.context(InfraCode::Rpc, format!("{node} did not accept the command to {change}"));
         result.map_err(|error| error.on_node(node))
     }
-
-    /// Resets the twin of `validator`, gives it a copy of the validator's files at `paths`, and starts it.
-    async fn start_twin(&self, validator: &str, paths: &[String]) -> Result<(), InfraError> {
-        let (twin, volumes) = (Node::twin_name(validator), self.prober.ops.volumes()?);
-        let (name, signed) = (INITIAL_HOME.to_owned(), Vec::new());
-        if self.prober.generation(&twin).await? == 0 {
-            volumes.copy(&twin, &SnapshotOp::Save { name }).await?;
-        } else {
-            volumes.copy(&twin, &SnapshotOp::Restore { name, signed }).await?;
-            self.engine.record_node(&twin, NodeEvent::Wiped);
-        }
-        crate::saved_state::copy_files(volumes, validator, &[&twin], paths).await?;
-        self.prober.ops.nodes.control(&twin, ProcessOp::StartLeased).await
-    }
 }
 
 impl FaultController {
@@ -312,7 +301,7 @@ impl FaultController {
     /// Protects what the nodes wrote during their first start from a power loss. Nodes rarely sync such files, as geth
     /// does not sync its JWT secret, and a real kernel would write them back within 30 seconds.
     pub(crate) async fn sync_initial_writes(&self) -> Result<(), InfraError> {
-        let targets = self.plan.targets_of(|disruption| disruption.impact().discards_writes);
+        let targets = self.plan.targets_of(|disruption| disruption.impact().discards_writes());
         let targets = &targets | &self.plan.network.preparation.disks;
         let running: Vec<_> = targets.intersection(&lock(&self.state).present).cloned().collect();
         for_each(&running, |node| async move {

@@ -216,7 +216,7 @@ impl<'a> ProbeChecks<'a> {
             }
             Disruption::Twin { refusal: Some(_), .. } => self.on(|_| is_injection, NodeCheck::TwinHasKey),
             // The judge reports a twin that exits later.
-            Disruption::Twin { .. } => match self.fault.twin_goal {
+            Disruption::Twin { .. } => match self.fault.catch_up_goal {
                 Some(goal) => self.on(|_| occasion == Occasion::Final, NodeCheck::TwinCaughtUp(goal)),
                 None => self.on(|_| is_injection, NodeCheck::Twinned),
             },
@@ -244,7 +244,10 @@ impl<'a> ProbeChecks<'a> {
                 ]
             }
             Disruption::KubeNode(KubeNodeAction::Cordon) => vec![ProbeCheck::KubeNodes(id())],
-            Disruption::Twin { .. } => vec![ProbeCheck::Nodes(self.fault.fault.twins(), NodeCheck::Gone(None))],
+            Disruption::Twin { .. } => vec![ProbeCheck::Nodes(
+                self.fault.fault.started_nodes(),
+                NodeCheck::Gone(None),
+            )],
             Disruption::Process(
                 ProcessAction::Kill
                 | ProcessAction::Stop
@@ -355,7 +358,7 @@ impl<'a> ProbeChecks<'a> {
                 }
             }
         }
-        if self.fault.impact.on_links {
+        if self.fault.impact.acts_on_links() {
             let healthy = self.desired.healthy_links(self.fault.links(|_| true));
             // The rechecks of a remaining delay tolerate slow connections, so they would not detect a failed revert.
             let holds_up = |kind: Impairment| kind.is_cut() || matches!(kind, Impairment::Delay { .. });

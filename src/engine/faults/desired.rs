@@ -103,8 +103,9 @@ impl DesiredNode {
                 | Disruption::Halt(_) => {}
             }
         }
-        self.write_blocked |= fault.impact.blocks_writes;
-        self.displaced |= fault.auto_restarts || fault.impact.on_kube_nodes && fault.impact.terminates_processes;
+        self.write_blocked |= fault.impact.blocks_writes();
+        self.displaced |=
+            fault.auto_restarts || fault.impact.acts_on_kube_nodes() && fault.impact.terminates_processes();
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -152,9 +153,9 @@ impl DesiredState {
             for name in fault.remaining_targets() {
                 desired.node_mut(&name).add(&name, fault);
             }
-            for twin in fault.fault.twins() {
-                // Link probes skip a twin that is still starting, or that must exit.
-                desired.node_mut(&twin).run = match fault.verified && fault.fault.twin_refusal().is_none() {
+            for name in fault.fault.started_nodes() {
+                // Link probes skip such a node if it is still starting, or must exit.
+                desired.node_mut(&name).run = match fault.verified && fault.fault.expected_refusal().is_none() {
                     true => DesiredRunState::Running,
                     false => DesiredRunState::Restarting,
                 };
@@ -165,7 +166,7 @@ impl DesiredState {
         }
         for fault in &state.reverting {
             for name in fault.remaining_targets() {
-                desired.node_mut(&name).awaits_revert |= fault.impact.terminates_processes || fault.impact.pauses;
+                desired.node_mut(&name).awaits_revert |= fault.impact.terminates_processes() || fault.impact.pauses();
             }
         }
         desired

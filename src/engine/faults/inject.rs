@@ -41,7 +41,7 @@ impl FaultController {
     pub(crate) fn inject(self: &Arc<Self>, fault: Fault, targets: Vec<NodeName>) -> Outcome {
         let mut fault = ActiveFault::new(&self.plan, fault, targets);
         self.record(&fault, FaultState::Planned, "");
-        if fault.impact.restarts {
+        if fault.impact.restarts() {
             return self.restart(fault);
         }
         let (change, ticket, injection) = self.update(|state| {
@@ -49,7 +49,7 @@ impl FaultController {
             state.active.push(fault.clone());
             // A misbehavior may begin much later, and must not postpone rechecks until then.
             let change = self.changes.begin();
-            let change = (!fault.impact.misbehaves).then_some(change);
+            let change = (!fault.impact.misbehaves()).then_some(change);
             let ticket = state.ticket(&fault);
             let injection = Injection {
                 desired: state.desired(),
@@ -77,7 +77,7 @@ impl FaultController {
         let report = |error| self.report(error);
         let ticket = ticket.wait().await;
         // Detecting a replacement requires the earlier state.
-        let replaced = if fault.auto_restarts || fault.impact.removes_pods {
+        let replaced = if fault.auto_restarts || fault.impact.removes_pods() {
             &fault.targets[..]
         } else {
             &[]
@@ -138,7 +138,7 @@ impl FaultController {
                 timeout = timeout + *grace;
             }
         }
-        let (new_pod, component) = (fault.impact.removes_pods, fault.fault.component.as_deref());
+        let (new_pod, component) = (fault.impact.removes_pods(), fault.fault.component.as_deref());
         let nodes = fault.targets.iter().zip(before);
         let probes = nodes.map(|(node, before)| {
             poll_probe(timeout, move || {
@@ -192,7 +192,7 @@ impl FaultController {
         if !fault.fault.wipe {
             return Ok(());
         }
-        if !fault.impact.removes_pods {
+        if !fault.impact.removes_pods() {
             let (volumes, keep) = (self.prober.ops.volumes()?, &fault.fault.keep);
             for_each(&fault.targets, |node| async move {
                 let is_kept = |file: &str| keep.iter().any(|path| std::path::Path::new(file).starts_with(path));

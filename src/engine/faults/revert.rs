@@ -99,12 +99,12 @@ impl FaultController {
             self.record_masked(&fault);
         }
         let desired = state.desired();
-        if fault.impact.misbehaves {
+        if fault.impact.misbehaves() {
             state
                 .still_misbehaving
                 .extend(desired.select(&fault.targets, DesiredNode::is_paused));
         }
-        let mut misbehaving = desired.select(&fault.targets, |node| fault.impact.pauses && node.is_running());
+        let mut misbehaving = desired.select(&fault.targets, |node| fault.impact.pauses() && node.is_running());
         misbehaving.retain(|node| state.still_misbehaving.remove(node));
         Some(Revert {
             ticket: state.ticket(&fault),
@@ -135,7 +135,7 @@ impl FaultController {
         if result.is_ok() && !fault.auto_restarts {
             self.record(&fault, FaultState::Reverted, "");
         }
-        self.reapply_misbehavior(if fault.impact.terminates_processes {
+        self.reapply_misbehavior(if fault.impact.terminates_processes() {
             &fault.targets
         } else {
             &misbehaving
@@ -190,7 +190,7 @@ impl FaultController {
         let probe = self.verify_across_changes(&checks, changes_begun, |state, _| {
             fault
                 .impact
-                .on_links
+                .acts_on_links()
                 .then(|| ProbeChecks::of_revert(state, &fault, &self.prober.handshakes))
         });
         let result = match reverted {
@@ -274,7 +274,7 @@ impl FaultController {
         };
         self.detach(|this| async move {
             let (_change, ticket) = (change, ticket.wait().await);
-            let restored = if fault.impact.pauses {
+            let restored = if fault.impact.pauses() {
                 // Unlike a revert, this also resumes a node that Kubernetes is still restarting.
                 this.injector
                     .control(&desired.select(&nodes, |node| !node.is_paused()), ProcessOp::Resume)
@@ -283,7 +283,8 @@ impl FaultController {
                 this.injector.restore(&fault, &nodes, &desired).await
             };
             drop(ticket);
-            if fault.remaining_targets().is_empty() || fault.impact.on_links && fault.links(|_| true).is_empty() {
+            if fault.remaining_targets().is_empty() || fault.impact.acts_on_links() && fault.links(|_| true).is_empty()
+            {
                 let (id, dropped) = (fault.id(), fault.dropped.clone().into_iter().collect::<Vec<_>>());
                 if let Err(failure) = this.verify_nodes(&dropped, &NodeCheck::Responds, VERIFY_TIMEOUT).await {
                     tracing::debug!("{id} has ended, but not all targets have recovered: {failure}");
@@ -356,7 +357,11 @@ impl FaultController {
         faults.reverse();
         faults.retain(|ActiveFault { fault, impact, .. }| {
             // Attached pods outlive the run, and so would their DNS faults.
-            impact.pauses || impact.on_links || impact.on_kube_nodes || impact.on_dns || fault.stressor().is_some()
+            impact.pauses()
+                || impact.acts_on_links()
+                || impact.acts_on_kube_nodes()
+                || impact.acts_on_dns()
+                || fault.stressor().is_some()
         });
         // Revert concurrently: an unreachable agent must not keep a node paused.
         let released = join_all(faults.iter().map(|fault| self.release_fault(fault, &before))).await;
@@ -373,10 +378,10 @@ impl FaultController {
 
     /// Reverts one fault at teardown, ignoring other faults. `before` is the desired state from before the teardown.
     async fn release_fault(&self, fault: &ActiveFault, before: &DesiredState) -> Result<(), InfraError> {
-        let paused = before.select(&fault.targets, |node| fault.impact.pauses && node.is_paused());
+        let paused = before.select(&fault.targets, |node| fault.impact.pauses() && node.is_paused());
         let releasing = retry_revert(fault.id(), || async {
             self.injector.control(&paused, ProcessOp::Resume).await?;
-            if fault.impact.on_kube_nodes {
+            if fault.impact.acts_on_kube_nodes() {
                 self.prober.ops.cluster()?.restore_kube_nodes(fault.id()).await?;
             }
             self.injector

@@ -73,7 +73,7 @@ impl RouteCheck {
     /// rely on link proxies.
     pub(super) fn new(state: &State, fault: &ActiveFault) -> Option<Self> {
         let plan = &state.plan;
-        if !fault.impact.on_links || plan.has_packet_links() {
+        if !fault.impact.acts_on_links() || plan.has_packet_links() {
             return None;
         }
         // On Kubernetes the node agent drops packets, whatever route those of a planned pair take.

@@ -49,8 +49,8 @@ pub(super) struct ActiveFault {
     pub(super) masked: bool,
     /// The Unix time of the injection, in milliseconds, from which a clock drifts.
     pub(super) injected_ms: i64,
-    /// The height that the fault's twins must reach before its revert, if they could not catch up when they started.
-    pub(super) twin_goal: Option<u64>,
+    /// The height that the nodes that the fault started must reach before its revert, if they could not catch up then.
+    pub(super) catch_up_goal: Option<u64>,
     pub(super) expires: Option<Instant>,
     /// Cancelled when the fault leaves the set of active faults.
     pub(super) ended: CancellationToken,
@@ -90,7 +90,7 @@ impl ActiveFault {
             dropped: BTreeSet::new(),
             verified: false,
             masked: false,
-            twin_goal: None,
+            catch_up_goal: None,
             injected_ms: crate::probe::unix_ms(),
             expires: None,
             ended: CancellationToken::new(),
@@ -144,7 +144,7 @@ impl ActiveFault {
     /// Returns the nodes that a message lists when other faults hide this fault's effect: the targets, or none for a
     /// link fault.
     pub(super) fn masked_nodes(&self) -> Vec<NodeName> {
-        if self.impact.on_links {
+        if self.impact.acts_on_links() {
             Vec::new()
         } else {
             self.targets.clone()
@@ -215,21 +215,27 @@ impl State {
         let on_nodes = fault.fault.disruptions().len() > fault.impaired.len();
         let nodes = fault.targets.iter().filter(|_| on_nodes).cloned().map(Resource::Node);
         self.queues
-            .enter(nodes.chain(fault.impact.on_links.then_some(Resource::Links)))
+            .enter(nodes.chain(fault.impact.acts_on_links().then_some(Resource::Links)))
     }
 
     /// Returns whether other faults hide the fault's entire effect, for example by keeping its targets down.
     pub(super) fn is_masked(&self, fault: &ActiveFault) -> bool {
         let others = DesiredState::new(self, |other| other.id() != fault.id());
         let has_live_links = !others.live_links(fault.links(|_| true)).is_empty();
-        let all_at_least = |run| fault.targets.iter().all(|node| others.node(node).run >= run);
-        let is_masked = |impact: Impact| match impact {
-            Impact { on_links: true, .. } => !has_live_links,
-            _ if fault.auto_restarts || fault.fault.wipe => false,
-            Impact { keeps_dead: true, .. } => all_at_least(DesiredRunState::Down),
-            Impact { pauses, .. } => pauses && all_at_least(DesiredRunState::Paused),
-        };
-        fault.fault.disruptions().iter().map(Disruption::impact).all(is_masked)
+        let least_stopped = fault.targets.iter().map(|node| others.node(node).run).min();
+        fault.fault.disruptions().iter().map(Disruption::impact).all(|impact| {
+            if impact.acts_on_links() {
+                return !has_live_links;
+            }
+            // A replaced container and deleted data are visible whatever else holds the node down.
+            if fault.auto_restarts || fault.fault.wipe {
+                return false;
+            }
+            if impact.keeps_dead() {
+                return least_stopped.is_none_or(|run| run >= DesiredRunState::Down);
+            }
+            impact.pauses() && least_stopped.is_none_or(|run| run >= DesiredRunState::Paused)
+        })
     }
 
     /// Clears the `masked` flag of each fault whose effect is no longer hidden by other faults.

@@ -1,15 +1,45 @@
-//! Verifies twins: second instances of validators, with the same consensus key.
+//! Starts and verifies twins: second instances of validators, with the same consensus key.
 
 use trialnet_model::error::InfraError;
-use trialnet_model::fault::volume::Digest;
+use trialnet_model::fault::twin::SYNC_TIMEOUT;
+use trialnet_model::fault::volume::{Digest, SnapshotOp};
 use trialnet_model::quorum::effects;
+use trialnet_model::record::NodeEvent;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, Node, NodeName, Plan, TWIN_SYNC_TIMEOUT, quorum};
+use trialnet_model::{Ms, Node, NodeName, Plan, quorum};
 
 use super::FaultController;
 use super::state::ActiveFault;
-use crate::probe::{ProbeFailure, Probed, poll_probe, poll_until};
+use crate::backend::ProcessOp;
+use crate::dispatcher::EngineHandle;
+use crate::probe::{ProbeFailure, Probed, Prober, poll_probe, poll_until};
+use crate::saved_state::copy_files;
+
+/// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
+const INITIAL_HOME: &str = "[twin]";
+
+/// Resets the twin of `validator`, gives it a copy of the validator's files at `paths`, and starts it.
+pub(super) async fn start_twin(
+    prober: &Prober,
+    engine: &EngineHandle,
+    validator: &str,
+    paths: &[String],
+) -> Result<(), InfraError> {
+    let twin = Node::twin_name(validator);
+    let volumes = prober.ops.volumes()?;
+    let name = INITIAL_HOME.to_owned();
+    // Every fault starts the twin from the same home, so the first one saves it for the later ones.
+    if prober.generation(&twin).await? == 0 {
+        volumes.copy(&twin, &SnapshotOp::Save { name }).await?;
+    } else {
+        let signed = Vec::new();
+        volumes.copy(&twin, &SnapshotOp::Restore { name, signed }).await?;
+        engine.record_node(&twin, NodeEvent::Wiped);
+    }
+    copy_files(volumes, validator, &[&twin], paths).await?;
+    prober.ops.nodes.control(&twin, ProcessOp::StartLeased).await
+}
 
 impl FaultController {
     /// Verifies that the twin of `validator` runs with the validator's key. A twin votes only once it has caught up, so
@@ -21,7 +51,7 @@ impl FaultController {
             .wait_for_rpc(&twin, self.plan.timeouts.start, |_| {})
             .await?;
         let key_files = self.verify_twin_key(validator).await?;
-        let height = poll_until(TWIN_SYNC_TIMEOUT, || async {
+        let height = poll_until(SYNC_TIMEOUT, || async {
             let rpc = &self.prober.rpc[&twin];
             let status = rpc.status().await;
             let status = status.map_err(|error| format!("{twin} does not respond to RPC: {error}"))?;
@@ -30,9 +60,10 @@ impl FaultController {
                 Ok(_) => format!("{twin} is still catching up, at height {} of {goal}", status.height),
                 Err(error) => format!("{twin} does not report whether it has caught up: {error}"),
             };
-            self.defer_catch_up(&twin, goal)
-                .then_some(status.height)
-                .ok_or(mismatch)
+            if self.defer_catch_up(&twin, goal) {
+                return Ok(status.height);
+            }
+            Err(mismatch)
         });
         let height = height.await?;
         Ok(vec![Evidence::Twin {
@@ -64,8 +95,10 @@ impl FaultController {
         }
         let plan = std::sync::Arc::clone(&state.plan);
         for active in &mut state.active {
-            if active.fault.twins().contains(twin) && plan.faults().any(|(_, planned)| planned.id == active.id()) {
-                active.twin_goal = Some(goal);
+            if active.fault.started_nodes().contains(twin)
+                && plan.faults().any(|(_, planned)| planned.id == active.id())
+            {
+                active.catch_up_goal = Some(goal);
             }
         }
         true
@@ -116,6 +149,10 @@ fn reaches_quorum<'a>(plan: &Plan, faults: impl Iterator<Item = &'a ActiveFault>
     let side = sides
         .into_iter()
         .find(|side| plan.node_index(twin).is_some_and(|twin| side.contains(&twin)));
-    let others: Vec<_> = side.into_iter().flatten().filter(|node| !plan.is_twin(*node)).collect();
+    let others: Vec<_> = side
+        .into_iter()
+        .flatten()
+        .filter(|node| !plan.is_started_by_fault(*node))
+        .collect();
     quorum::fault_tolerance(&net, &others).is_some()
 }

@@ -56,7 +56,7 @@ impl BlockFollower {
         Self {
             network: Arc::clone(network),
             new_blocks,
-            nodes: network.clients_without_twins().map(|(node, _)| node.clone()).collect(),
+            nodes: network.permanent_clients().map(|(node, _)| node.clone()).collect(),
             hedge_delay,
         }
     }

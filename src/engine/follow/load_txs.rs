@@ -57,7 +57,7 @@ pub(crate) struct LoadSample {
 
 impl LoadSample {
     pub(crate) fn new(plan: &Plan, load: &Load, first_inclusion: CancellationToken) -> Self {
-        let discards_writes = plan.every_fault().any(|fault| fault.impact().discards_writes);
+        let discards_writes = plan.every_fault().any(|fault| fault.impact().discards_writes());
         let tracked_rate = if discards_writes {
             TRACKED_FOR_DURABILITY
         } else {

@@ -33,7 +33,7 @@ pub(crate) async fn recheck_commits(network: &Network, node: &NodeName) {
     }
     // The sample comes first, because it may show that the node's index expires.
     let mut unfound = Vec::new();
-    if network.clients_without_twins().any(|(name, _)| name == node) {
+    if network.permanent_clients().any(|(name, _)| name == node) {
         unfound = record_sampled_results(network, node).await;
     }
     let mut rechecks = look_up_commits(network, node).await;

@@ -48,7 +48,7 @@ pub(crate) async fn start_tracking(network: &Arc<Network>, id: &str, node: NodeN
     };
     record_tx(network, id, accepted);
     // One task per node, so that a node that does not respond delays no other.
-    for (node, rpc) in network.clients_without_twins() {
+    for (node, rpc) in network.permanent_clients() {
         let (id, hash) = (id.to_owned(), hash.to_owned());
         network.spawn(track_tx(Arc::clone(network), id, hash, node.clone(), rpc.clone()));
     }

@@ -34,13 +34,13 @@ pub(crate) async fn run_chaos(network: &Network) {
             network
                 .engine
                 .record_fault(&fault.id, FaultState::Skipped, &targets, reason);
-        } else if fault.impact().restarts {
+        } else if fault.impact().restarts() {
             restarts.push(network.faults.inject(fault.clone(), targets));
         } else {
             let begun = Instant::now();
             wait_for_injection(network.faults.inject(fault.clone(), targets)).await;
-            // A twin takes seconds to catch up. Otherwise the faults that are due meanwhile would collide.
-            if fault.impact().twins {
+            // A new node takes seconds to catch up. Otherwise the faults that are due meanwhile would collide.
+            if fault.impact().starts_double_signers() {
                 ready += begun.elapsed();
             }
         }

@@ -63,7 +63,7 @@ async fn proposer(network: &Network) -> Result<String, LeaderError> {
             Err(_late) => {}
         }
         // A majority makes the remaining responses unnecessary.
-        if agreed_proposer(&reports).is_some_and(|(_, votes)| 2 * votes > network.clients_without_twins().count()) {
+        if agreed_proposer(&reports).is_some_and(|(_, votes)| 2 * votes > network.permanent_clients().count()) {
             break;
         }
     }

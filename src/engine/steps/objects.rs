@@ -41,7 +41,7 @@ impl Objects {
         let failed = |error: InfraError| StepFailure::infra(error.code(), change.change.to_string(), error);
         match &step.action {
             Action::Start { nodes } => self.add_pods(network, step, nodes, change).await,
-            Action::Fault(fault) if fault.impact().keeps_dead => self.remove_pods(network, fault, change).await,
+            Action::Fault(fault) if fault.impact().keeps_dead() => self.remove_pods(network, fault, change).await,
             Action::Fault(fault) => {
                 let rollout = {
                     let this = Arc::clone(self);

@@ -163,8 +163,8 @@ pub(super) async fn release_held_sync(network: &Network, step: &Step) {
         return;
     };
     if let (TriggerEvent::Fsync(_), Action::Fault(fault)) = (&trigger.event, &step.action)
-        && fault.impact().injection_time == Ms(0)
-        && !fault.impact().misbehaves
+        && fault.impact().injection_time() == Ms(0)
+        && !fault.impact().misbehaves()
     {
         let id = fault.id.clone();
         network

@@ -3,7 +3,7 @@
 use tokio::time::{sleep, timeout};
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::error::InfraError;
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Fault, Ms, NodeName};
 
 use super::failure::StepFailure;
 use crate::network::Network;
@@ -12,8 +12,19 @@ use crate::network::Network;
 const FOLLOWED_BLOCKS: u64 = 5;
 const POLL_INTERVAL: Ms = Ms(100);
 
+/// Waits until the nodes that `fault` has started have exited, if the fault expects that.
+pub(super) async fn expect_refusals(network: &Network, fault: &Fault) -> Result<(), StepFailure> {
+    let Some(refusal) = fault.expected_refusal() else {
+        return Ok(());
+    };
+    for twin in fault.started_nodes() {
+        expect_twin_exit(network, &twin, refusal).await?;
+    }
+    Ok(())
+}
+
 /// Waits until `twin` has exited. The judge compares its error with `refusal`.
-pub(super) async fn expect_twin_exit(network: &Network, twin: &NodeName, refusal: &str) -> Result<(), StepFailure> {
+async fn expect_twin_exit(network: &Network, twin: &NodeName, refusal: &str) -> Result<(), StepFailure> {
     let expected = format!("{twin} exits with \"{refusal}\"");
     let name = twin.clone();
     let exited = network

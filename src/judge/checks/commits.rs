@@ -202,7 +202,7 @@ fn was_disturbed(view: &View, node: NodeId, tx: &UncommittedTx, due_height: u64)
 /// Whether a fault can empty the mempool of `node`, or drop what the node passes on.
 fn can_lose_txs(view: &View, tracked: &FaultTrack, node: NodeId) -> bool {
     let impact = tracked.impact();
-    if !impact.may_stop_following() && !impact.terminates_processes {
+    if !impact.may_stop_following() && !impact.terminates_processes() {
         return false;
     }
     // A Raft follower hands its transactions to the leader, which may be any node.

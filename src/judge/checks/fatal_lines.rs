@@ -80,7 +80,8 @@ impl FatalLines {
         let (Record::Node { node, .. } | Record::Log { node, .. }) = record else {
             return;
         };
-        let is_of_chain = |node_id: &NodeId| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_twin();
+        let is_of_chain =
+            |node_id: &NodeId| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_started_by_fault();
         let Some(node_id) = view.nodes.id_of(node).filter(is_of_chain) else {
             return;
         };
@@ -126,11 +127,14 @@ impl FatalLines {
             let impact = tracked.impact();
             // After a forced deletion, or in a Deployment, the old process may still hold a lock on the data.
             let has_known_spec = || view.run.plan().node_has(view.nodes[node].name(), Capability::KnownSpec);
-            let may_hold_lock = impact.removes_pods && (!impact.one_shot || !has_known_spec());
-            let is_dependency =
-                has_several || may_hold_lock || impact.blocks_writes || impact.on_kube_nodes || impact.misbehaves;
+            let may_hold_lock = impact.removes_pods() && (!impact.is_one_shot() || !has_known_spec());
+            let is_dependency = has_several
+                || may_hold_lock
+                || impact.blocks_writes()
+                || impact.acts_on_kube_nodes()
+                || impact.misbehaves();
             // A fault that explains a node which it does not target acts on a service that the node requires.
-            let is_cause = !tracked.targets().contains(&node) || impact.explains_exit && is_dependency;
+            let is_cause = !tracked.targets().contains(&node) || impact.explains_exit() && is_dependency;
             let has_just_ended = tracked.revert_verified().is_some_and(|ended| at <= ended + MAX_GAP);
             is_cause && tracked.explains(node, at) && (tracked.is_declared() || has_just_ended)
         };

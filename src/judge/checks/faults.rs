@@ -115,14 +115,14 @@ impl Check for Faults {
 /// duration has elapsed. A probe may then mistake the earlier fault's effect for that of the new one.
 fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> {
     let step = tracked.step()?;
-    if !tracked.impact().needs_running_targets() || tracked.impact().upgrades || tracked.repeat_of().is_some() {
+    if !tracked.impact().needs_running_targets() || tracked.impact().upgrades() || tracked.repeat_of().is_some() {
         return None;
     }
     let mut certain = view.quorum.safety().set.iter().map(|fault| &view.faults[*fault]);
     certain.find_map(|other| {
         let is_timed = other.step()? < step && matches!(other.fault().duration, FaultDuration::For(_));
         // Pausing a paused node extends the pause.
-        let keeps_down = other.impact().stops_running && !(other.impact().pauses && tracked.impact().pauses);
+        let keeps_down = other.impact().stops_running() && !(other.impact().pauses() && tracked.impact().pauses());
         if !is_timed || !keeps_down {
             return None;
         }

@@ -52,8 +52,8 @@ impl Check for Restarts {
                 (RESTARTS, node_id, draft)
             }
             Some(Change::UnexpectedExit(_)) if is_expected_refusal(view, record) => return,
-            Some(Change::UnexpectedExit(node_id)) if view.nodes[node_id].is_twin() => {
-                (CheckId::FAULTS, node_id, twin_exit_draft(view, node_id))
+            Some(Change::UnexpectedExit(node_id)) if view.nodes[node_id].is_started_by_fault() => {
+                (CheckId::FAULTS, node_id, fault_node_exit_draft(view, node_id))
             }
             Some(Change::UnexpectedExit(node_id)) => (RESTARTS, node_id, exit_draft(view, node_id, record)),
             Some(Change::UnexpectedRestart(node_id, generation)) => {
@@ -96,7 +96,9 @@ impl Check for Restarts {
 /// Returns why the log of `node` may hide a fatal error, if it may.
 fn find_log_gap(view: &View, node: NodeId) -> Option<&String> {
     let definition = view.run.plan().network.definition.as_ref();
-    if definition.is_some_and(|definition| definition.fatal_log_patterns.is_empty()) || view.nodes[node].is_twin() {
+    if definition.is_some_and(|definition| definition.fatal_log_patterns.is_empty())
+        || view.nodes[node].is_started_by_fault()
+    {
         return None;
     }
     view.logs.reads().get(&None)?.get(view.nodes[node].name())
@@ -122,13 +124,13 @@ fn restart_draft(view: &View, node: NodeId, generation: u32) -> DraftFinding {
     DraftFinding::new(code, view.run.now(), "no unexpected restart", observed)
 }
 
-/// Returns the error with which the twin with this name must exit now, if any.
-fn find_twin_refusal<'a>(view: &'a View, twin: &NodeName) -> Option<&'a str> {
+/// Returns the error with which a fault expects the node with this name to exit now, if any.
+fn find_expected_refusal<'a>(view: &'a View, node: &NodeName) -> Option<&'a str> {
     let mut active = view.faults.iter().filter(|tracked| tracked.is_declared());
     active
-        .find(|tracked| tracked.fault().twins().contains(twin))?
+        .find(|tracked| tracked.fault().started_nodes().contains(node))?
         .fault()
-        .twin_refusal()
+        .expected_refusal()
 }
 
 fn is_expected_refusal(view: &View, record: &Record) -> bool {
@@ -141,12 +143,12 @@ fn is_expected_refusal(view: &View, record: &Record) -> bool {
     };
     let error = cause.as_ref().or(tail.last()).filter(|_| *code != Some(0));
     error
-        .zip(find_twin_refusal(view, node))
+        .zip(find_expected_refusal(view, node))
         .is_some_and(|(error, text)| error.contains(text))
 }
 
-fn twin_exit_draft(view: &View, node: NodeId) -> DraftFinding {
-    let (code, expected) = match find_twin_refusal(view, view.nodes[node].name()) {
+fn fault_node_exit_draft(view: &View, node: NodeId) -> DraftFinding {
+    let (code, expected) = match find_expected_refusal(view, view.nodes[node].name()) {
         Some(text) => (FindingCode::ExpectTwinExit, format!("the twin exits with \"{text}\"")),
         None => (
             FindingCode::Infra(InfraCode::FaultNoEffect),

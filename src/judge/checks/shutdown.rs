@@ -39,7 +39,7 @@ impl Check for Shutdown {
         let Some(node_id) = view
             .nodes
             .id_of(node)
-            .filter(|node_id| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_twin())
+            .filter(|node_id| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_started_by_fault())
         else {
             return;
         };
@@ -165,12 +165,12 @@ fn evaluate_kill(view: &View, node: NodeId, component: &str) -> Option<Evaluatio
     };
     let limits = view.run.plan().timeouts.stop_limits();
     let since = view.run.now().since(limits.idle);
-    let stop = active().rfind(|tracked| tracked.impact().stops_gracefully && tracked.planned() <= Some(since))?;
+    let stop = active().rfind(|tracked| tracked.impact().stops_gracefully() && tracked.planned() <= Some(since))?;
     // A node that is paused, starved or waits for its disk may be unable to exit in time. A failed upgrade has its own
     // finding.
     let may_block = |other: &&FaultTrack| {
         let impact = other.impact();
-        other.has_failed() || other.id() != stop.id() && impact.explains_rpc_failure && !impact.stops_gracefully
+        other.has_failed() || other.id() != stop.id() && impact.explains_rpc_failure() && !impact.stops_gracefully()
     };
     if let Some(other) = active().find(may_block) {
         return Some(Evaluation::Exempt(Exemption::Fault(other.id())));
@@ -195,8 +195,8 @@ fn find_hindrance(view: &View, node: NodeId) -> Option<FaultId> {
         .filter(|tracked| tracked.is_declared() && tracked.applies_to(node));
     let found = active.find(|tracked| {
         let impact = tracked.impact();
-        impact.blocks_writes
-            || impact.on_kube_nodes && impact.offline
+        impact.blocks_writes()
+            || impact.acts_on_kube_nodes() && impact.takes_offline()
             || tracked.auto_restarts()
             || !tracked.targets().contains(&node)
     });

@@ -26,7 +26,7 @@ pub(crate) fn find_failed_execution(view: &View, record: &Record) -> Option<Node
         .is_some();
     // A binary may be on the disk that a fault breaks.
     let has_disk_fault = view.faults.iter().any(|tracked| {
-        tracked.impact().blocks_writes && tracked.applies_to(node) && tracked.may_be_in_effect(view.run.now())
+        tracked.impact().blocks_writes() && tracked.applies_to(node) && tracked.may_be_in_effect(view.run.now())
     });
     (view.run.ready().is_some() && !has_responded && !has_disk_fault).then_some(node)
 }

@@ -78,7 +78,7 @@ impl Starvation {
         let from = view.run.now().since(wait.waited);
         let stresses = |tracked: &FaultTrack| {
             let was_active = tracked.is_declared() || tracked.revert_verified() > Some(from);
-            tracked.impact().consumes_cpu && was_active && tracked.targets().contains(&node_id)
+            tracked.impact().consumes_cpu() && was_active && tracked.targets().contains(&node_id)
         };
         if view.nodes.is_service(node_id) || view.faults.iter().any(stresses) {
             return;

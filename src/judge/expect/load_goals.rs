@@ -121,7 +121,7 @@ fn find_fault_ending_within(view: &View, from: Ms, to: Ms) -> Option<&str> {
     let mut of_steps = view
         .faults
         .iter()
-        .filter(|tracked| tracked.step().is_some() && !tracked.impact().upgrades);
+        .filter(|tracked| tracked.step().is_some() && !tracked.impact().upgrades());
     let ended = of_steps.find(|tracked| {
         let span = tracked.verified().zip(tracked.reverted());
         span.is_some_and(|(start, end)| start <= from && from < end && end + view.run.plan().poll_interval() < to)

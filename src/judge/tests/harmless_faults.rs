@@ -35,36 +35,28 @@ struct Cell {
 
 impl Cell {
     /// Whether the node neither runs nor responds, so that it cannot show a failure.
-    const fn is_down(&self) -> bool {
-        self.own.terminates_processes || self.own.pauses
+    fn is_down(&self) -> bool {
+        self.own.terminates_processes() || self.own.pauses()
     }
 
     /// Whether the fault can keep the node from getting blocks: it stops, starves or disconnects the node or its peers.
-    const fn can_stop_node(&self) -> bool {
-        let Impact {
-            offline,
-            drops_packets,
-            explains_rpc_failure,
-            ..
-        } = self.own;
-        offline
-            || drops_packets
-            || explains_rpc_failure
+    fn can_stop_node(&self) -> bool {
+        self.own.takes_offline()
+            || self.own.drops_packets()
+            || self.own.explains_rpc_failure()
             || !self.is_connected
             || !self.has_quorum
             || self.can_split_miners()
     }
 
     /// The full node has only one peer, so any fault that stops a node or its links may split the network.
-    const fn can_split_miners(&self) -> bool {
-        let Impact {
-            offline,
-            cuts_links,
-            drops_packets,
-            explains_rpc_failure,
-            ..
-        } = self.impact;
-        self.consensus.can_diverge() && (offline || cuts_links || drops_packets || explains_rpc_failure)
+    fn can_split_miners(&self) -> bool {
+        let impact = self.impact;
+        self.consensus.can_diverge()
+            && (impact.takes_offline()
+                || impact.cuts_links()
+                || impact.drops_packets()
+                || impact.explains_rpc_failure())
     }
 
     const fn can_halt_chain(&self) -> bool {
@@ -73,11 +65,11 @@ impl Cell {
 
     /// Whether the fault can make the node's votes miss their block, although the node keeps up with the chain.
     fn can_delay_votes(&self) -> bool {
-        self.own.max_delay > Ms(0) || self.own.cuts_links || self.own.misbehaves || self.own.duplicates_key
+        self.own.max_delay() > Ms(0) || self.own.cuts_links() || self.own.misbehaves() || self.own.duplicates_key()
     }
 
     /// Whether the node needs others to make blocks, and can be observed doing so without them.
-    const fn needs_quorum(&self) -> bool {
+    fn needs_quorum(&self) -> bool {
         let mines_alone = matches!(
             self.consensus,
             ConsensusModel::LongestChain { .. } | ConsensusModel::Unknown
@@ -157,7 +149,7 @@ const FAILURES: &[Failure] = &[
     },
     Failure {
         codes: &[SafetyHistoryLost],
-        applies: |cell| !cell.is_down() && !cell.own.blocks_writes && !cell.can_split_miners(),
+        applies: |cell| !cell.is_down() && !cell.own.blocks_writes() && !cell.can_split_miners(),
         provoke: |sim, i| lack_second_block(sim, i, 500),
     },
     Failure {
@@ -187,7 +179,7 @@ const FAILURES: &[Failure] = &[
     },
     Failure {
         codes: &[SafetyDoubleSign],
-        applies: |cell| !cell.own.duplicates_key,
+        applies: |cell| !cell.own.duplicates_key(),
         provoke: |sim, i| {
             sim.push(Record::DoubleSign {
                 node: name(1),
@@ -224,18 +216,20 @@ const FAILURES: &[Failure] = &[
     },
     Failure {
         codes: &[LivenessUnreachable],
-        applies: |cell| !cell.own.explains_rpc_failure,
+        applies: |cell| !cell.own.explains_rpc_failure(),
         provoke: |sim, i| sim.mode[i] = Mode::Unreachable(RpcFailure::Refused),
     },
     Failure {
         codes: &[LivenessHang],
         // A Raft member without a leader may let requests wait.
-        applies: |cell| !cell.own.explains_rpc_failure && (cell.is_connected || cell.consensus != ConsensusModel::Raft),
+        applies: |cell| {
+            !cell.own.explains_rpc_failure() && (cell.is_connected || cell.consensus != ConsensusModel::Raft)
+        },
         provoke: |sim, i| sim.mode[i] = Mode::Unreachable(RpcFailure::Timeout),
     },
     Failure {
         codes: &[LivenessInvalidResponse],
-        applies: |cell| !cell.own.explains_rpc_failure,
+        applies: |cell| !cell.own.explains_rpc_failure(),
         provoke: |sim, i| {
             sim.push(Record::Validators {
                 node: name(i),
@@ -247,18 +241,18 @@ const FAILURES: &[Failure] = &[
     },
     Failure {
         codes: &[LivenessExit],
-        applies: |cell| !cell.own.explains_exit,
+        applies: |cell| !cell.own.explains_exit(),
         provoke: |sim, i| sim.exited(i, false),
     },
     Failure {
         codes: &[LivenessRestart],
         // Clearing a misbehavior may take a restart.
-        applies: |cell| !cell.own.explains_exit && !cell.own.misbehaves,
+        applies: |cell| !cell.own.explains_exit() && !cell.own.misbehaves(),
         provoke: |sim, i| sim.started(i, 2),
     },
     Failure {
         codes: &[LivenessShutdown],
-        applies: |cell| !cell.own.explains_exit,
+        applies: |cell| !cell.own.explains_exit(),
         provoke: |sim, i| {
             sim.fault(&format!("stop-{i}"), FaultState::Planned);
             sim.stopped(i, 2);
@@ -266,7 +260,7 @@ const FAILURES: &[Failure] = &[
     },
     Failure {
         codes: &[LivenessShutdown],
-        applies: |cell| !cell.own.explains_rpc_failure,
+        applies: |cell| !cell.own.explains_rpc_failure(),
         provoke: |sim, i| {
             sim.fault(&format!("stop-{i}"), FaultState::Planned);
             sim.at += StopLimits::DEFAULT.idle.0;
@@ -398,10 +392,10 @@ fn run_under_fault(plan: &Plan) -> (Sim, [Cell; 2]) {
     let is_connected = |i: usize| sides.iter().any(|side| side.has_quorum && side.nodes.contains(&i));
     sim.live = has_quorum;
     for i in 0..sim.mode.len() {
-        if targets.contains(&i) && impact.terminates_processes {
+        if targets.contains(&i) && impact.terminates_processes() {
             sim.exited(i, true);
             sim.mode[i] = Mode::Unreachable(RpcFailure::Refused);
-        } else if targets.contains(&i) && impact.pauses {
+        } else if targets.contains(&i) && impact.pauses() {
             sim.mode[i] = Mode::Unreachable(RpcFailure::Timeout);
         } else if !is_connected(i) {
             sim.mode[i] = Mode::Stalled;

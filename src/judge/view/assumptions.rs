@@ -80,7 +80,7 @@ fn list_outages(run: &Run, nodes: &Nodes, faults: &Faults, rollout: &FaultTrack)
         others.any(|other| {
             // A node that has responded since a fault was reverted is no longer down because of that fault.
             let is_active = other.revert_verified().is_none() && other.may_be_in_effect(run.now());
-            other.impact().explains_rpc_failure && is_active && other.applies_to(node)
+            other.impact().explains_rpc_failure() && is_active && other.applies_to(node)
         })
     };
     let outage = |node: &NodeId| {
@@ -115,16 +115,22 @@ fn find_jailed(run: &Run, nodes: &Nodes, chain: &Chain) -> Option<PowerMismatch>
     if !plan.network.jails {
         return None;
     }
-    let reporters: Vec<&NodeTrack> = nodes.chain_nodes().iter().filter(|node| !node.is_twin()).collect();
+    let reporters: Vec<&NodeTrack> = nodes
+        .chain_nodes()
+        .iter()
+        .filter(|node| !node.is_started_by_fault())
+        .collect();
     let is_confirmed = |name: &str| {
         let sets = reporters.iter().filter_map(|node| node.answers().validators());
         2 * sets.filter(|set| set.power_of(name) == 0).count() > reporters.len()
     };
     let is_removed = |name: &str| plan.power_changes().any(|(_, node, power)| node == name && power == 0);
     // A chaos schedule cannot declare the jailing, and checks its budget against the current powers.
-    let has_chaos_twin = |name: &str| {
+    let double_signs_in_chaos = |name: &str| {
         let mut schedule = plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
-        schedule.any(|entry| entry.fault.twins().contains(&Node::twin_name(name)))
+        schedule.any(|entry| {
+            entry.fault.impact().starts_double_signers() && entry.fault.targets.nodes().iter().any(|node| node == name)
+        })
     };
     let jailed = nodes.ids_where(|node_id| {
         let Node { name, power, .. } = &plan.network.nodes[node_id.index()];
@@ -132,7 +138,7 @@ fn find_jailed(run: &Run, nodes: &Nodes, chain: &Chain) -> Option<PowerMismatch>
             && chain.power(nodes, node_id) == 0
             && is_confirmed(name)
             && !is_removed(name)
-            && !has_chaos_twin(name)
+            && !double_signs_in_chaos(name)
     });
     (!jailed.is_empty()).then_some(PowerMismatch::Jailed(jailed))
 }

@@ -234,7 +234,7 @@ impl Chain {
     pub(super) fn update_powers(&mut self, run: &Run, nodes: &Nodes, quorum: &Quorum) {
         // The number of nodes that report each distinct set, and its report at the greatest height.
         let mut tally: Vec<(usize, &ReportedValidators)> = Vec::new();
-        let reporters = nodes.chain_nodes().iter().filter(|node| !node.is_twin());
+        let reporters = nodes.chain_nodes().iter().filter(|node| !node.is_started_by_fault());
         for set in reporters.filter_map(|node| node.answers().validators()) {
             match tally.iter_mut().find(|(_, known)| known.hash == set.hash) {
                 Some((count, latest)) => {
@@ -298,8 +298,9 @@ impl Chain {
         };
         // Keys that belong to no node are not observed, so their votes cannot be relied on.
         let is_blocked = |until: &Ms| {
-            let is_unproven =
-                |node_id: &&NodeId| unchanged_until(&nodes[**node_id]) < Some(*until) && !nodes[**node_id].is_twin();
+            let is_unproven = |node_id: &&NodeId| {
+                unchanged_until(&nodes[**node_id]) < Some(*until) && !nodes[**node_id].is_started_by_fault()
+            };
             !can_build_blocks(&self.net, &to_indices::<Vec<_>>(self.voters.iter().filter(is_unproven)))
         };
         let mut times: Vec<Ms> = self

@@ -52,13 +52,13 @@ impl Exemptions<'_> {
         }
         let restarted = component.filter(|component| self.nodes[node].process().restarted().contains(*component));
         let is_over = |tracked: &FaultTrack| restarted.is_some_and(|component| tracked.terminates_once(component));
-        self.find_declared(node, |tracked| tracked.impact().explains_exit && !is_over(tracked))
+        self.find_declared(node, |tracked| tracked.impact().explains_exit() && !is_over(tracked))
             .or_else(|| self.of_kubernetes_restart(node))
     }
 
     /// Returns the exemption from a stop or a restart of a process of `node`.
     pub(crate) fn of_restart(&self, node: NodeId) -> Option<Exemption> {
-        if self.nodes[node].is_twin() {
+        if self.nodes[node].is_started_by_fault() {
             return Some(Exemption::LateStart);
         }
         self.find_declared(node, FaultTrack::restarts_processes)
@@ -70,7 +70,7 @@ impl Exemptions<'_> {
     fn of_kubernetes_restart(&self, node: NodeId) -> Option<Exemption> {
         let may_have_probe = || !self.run.plan().node_has(self.nodes[node].name(), Capability::KnownSpec);
         let pauses = |tracked: &FaultTrack| {
-            tracked.impact().pauses
+            tracked.impact().pauses()
                 && tracked.may_be_in_effect(self.run.now())
                 && tracked.explains(node, self.run.now())
         };
@@ -89,7 +89,7 @@ impl Exemptions<'_> {
         let node = &self.nodes[node_id];
         let is_starting = !node.started() && !self.nodes.is_service(node_id) || node.join_by().is_some();
         self.find_in_effect(|tracked| {
-            tracked.impact().explains_rpc_failure && tracked.explains(node_id, self.run.now())
+            tracked.impact().explains_rpc_failure() && tracked.explains(node_id, self.run.now())
         })
         .or_else(|| self.of_eviction(node_id))
         .or_else(|| {
@@ -126,12 +126,12 @@ impl Exemptions<'_> {
         // Under a partition, the node's side decides.
         let stops = |tracked: &FaultTrack| {
             let impact = tracked.impact();
-            impact.may_stop_following() && !impact.partitions && tracked.explains(node_id, self.run.now())
+            impact.may_stop_following() && !impact.partitions() && tracked.explains(node_id, self.run.now())
                 || tracked.dependents().contains(&node_id)
         };
         self.find_in_effect(stops)
             .or_else(|| self.of_separation())
-            .or((node.is_twin()).then_some(Exemption::LateStart))
+            .or((node.is_started_by_fault()).then_some(Exemption::LateStart))
             .or_else(|| self.of_missing_quorum(node_id))
             .or(node.has_infra_error().then_some(Exemption::InfraError))
     }
@@ -143,7 +143,7 @@ impl Exemptions<'_> {
         let is_late = |delay: Ms| (delay + network.max_latency()) * 3 > network.block_time;
         let disturbs = |tracked: &FaultTrack| {
             let impact = tracked.impact();
-            let may_withhold_votes = impact.may_stop_following() || impact.byzantine || impact.duplicates_key;
+            let may_withhold_votes = impact.may_stop_following() || impact.is_byzantine() || impact.duplicates_key();
             may_withhold_votes && tracked.explains(node, self.run.now())
         };
         self.of_lag(node)
@@ -168,10 +168,13 @@ impl Exemptions<'_> {
     /// Returns the latest fault that delays the links of `node`, and the sum of all such delays.
     pub(crate) fn find_delay(&self, node: NodeId) -> Option<(Exemption, Ms)> {
         let delays =
-            |tracked: &FaultTrack| tracked.impact().max_delay > Ms(0) && tracked.explains(node, self.run.now());
+            |tracked: &FaultTrack| tracked.impact().max_delay() > Ms(0) && tracked.explains(node, self.run.now());
         let latest = self.find_in_effect(delays)?;
         let all = self.in_effect().filter(|tracked| delays(tracked));
-        Some((latest, all.fold(Ms(0), |sum, tracked| sum + tracked.impact().max_delay)))
+        Some((
+            latest,
+            all.fold(Ms(0), |sum, tracked| sum + tracked.impact().max_delay()),
+        ))
     }
 
     /// Returns why the chain need not commit or finalize blocks, given that the quorum calculation says so.
@@ -192,7 +195,8 @@ impl Exemptions<'_> {
         // A node that is down or slow cannot make the others abandon their blocks.
         let affects = |tracked: &FaultTrack| {
             let impact = tracked.impact();
-            let is_local = impact.explains_exit || impact.pauses || impact.only_degrades() && !impact.on_links;
+            let is_local =
+                impact.explains_exit() || impact.pauses() || impact.only_degrades() && !impact.acts_on_links();
             self.may_cause_branches(tracked) && (!is_local || tracked.targets().contains(&node))
         };
         self.find(affects)
@@ -209,7 +213,7 @@ impl Exemptions<'_> {
         // Without a full mesh, a node that is down may be the only link between the others.
         let is_linked = |a, b| network.links.contains(&(a, b)) || network.links.contains(&(b, a));
         let is_mesh = || (0..network.nodes.len()).all(|a| (0..a).all(|b| is_linked(a, b)));
-        self.find(|tracked| self.may_cause_branches(tracked) && (tracked.impact().cuts_links || !is_mesh()))
+        self.find(|tracked| self.may_cause_branches(tracked) && (tracked.impact().cuts_links() || !is_mesh()))
     }
 
     /// Whether a fault from which the chain has not recovered can keep nodes on different branches beyond the finality
@@ -218,7 +222,7 @@ impl Exemptions<'_> {
         let is_unrecovered =
             tracked.planned().is_some() && tracked.skipped().is_none() && tracked.recovered().is_none();
         is_unrecovered
-            && (tracked.impact().may_stop_following() || self.may_outlast_finality(tracked.impact().max_delay))
+            && (tracked.impact().may_stop_following() || self.may_outlast_finality(tracked.impact().max_delay()))
     }
 
     /// Whether a link `delay` separates the miners, because a block and its answer take longer than the next block.
@@ -236,7 +240,7 @@ impl Exemptions<'_> {
     pub(crate) fn of_double_sign(&self, node: NodeId) -> Option<Exemption> {
         let by_fault = |tracked: &FaultTrack| {
             let resets_signing_state = tracked.fault().wipe && tracked.fault().keep.is_empty();
-            let is_unsafe = tracked.impact().duplicates_key || resets_signing_state;
+            let is_unsafe = tracked.impact().duplicates_key() || resets_signing_state;
             is_unsafe && tracked.planned().is_some() && tracked.targets().contains(&node)
         };
         let by_step = |step: &Step| {

@@ -109,7 +109,7 @@ impl FaultScopes {
         // Chaos faults and upgrade batches overlap a step by chance.
         let from_steps = faults.iter().filter(|tracked| {
             let is_demanded = during.as_ref() == Some(&tracked.fault().id);
-            tracked.step().is_some() && tracked.repeat_of().is_none() && !tracked.impact().upgrades && !is_demanded
+            tracked.step().is_some() && tracked.repeat_of().is_none() && !tracked.impact().upgrades() && !is_demanded
         });
         let (open_ended, chosen): (Vec<_>, Vec<_>) = from_steps.partition(|tracked| is_open_ended(tracked));
         let is_active = |tracked: &FaultTrack| !faults.has_ended(run, &tracked.fault().id, accumulates);

@@ -73,7 +73,7 @@ impl Faults {
             // The record names the other nodes that the fault has affected.
             FaultState::ExceededScope => {}
             // The nodes of an upgrade batch may restart in several groups, each of which has its own records.
-            _ if named.is_empty() || tracked.impact.upgrades => {}
+            _ if named.is_empty() || tracked.impact.upgrades() => {}
             _ => tracked.targets = named.into(),
         }
     }
@@ -98,7 +98,7 @@ impl Faults {
         }
         match state {
             FaultState::Planned => {
-                if tracked.impact.blocks_writes {
+                if tracked.impact.blocks_writes() {
                     let floors = tracked.targets.iter().map(|node| (*node, nodes[*node].data().floor()));
                     tracked.persisted_heights = floors.collect();
                 }
@@ -278,7 +278,7 @@ impl Faults {
             let anyway = disconnected_by(self, &others);
             let tracked = &mut self.tracks[fault.0];
             // All nodes must recover from a partition.
-            if !tracked.impact.partitions {
+            if !tracked.impact.partitions() {
                 let caused = &(&disconnected - &anyway) - &tracked.targets.iter().copied().collect();
                 tracked.dependents.extend(caused);
             }
@@ -385,7 +385,7 @@ impl Faults {
 
     pub(super) fn max_link_delay(&self, run: &Run) -> Ms {
         let in_effect = self.tracks.iter().filter(|tracked| tracked.may_be_in_effect(run.now()));
-        run.plan().network.max_latency() + in_effect.map(|tracked| tracked.impact.max_delay).fold(Ms(0), Ms::max)
+        run.plan().network.max_latency() + in_effect.map(|tracked| tracked.impact.max_delay()).fold(Ms(0), Ms::max)
     }
 
     /// Whether an active fault applies to `node`, or the node has no route to the quorum. A partition applies only to
@@ -403,7 +403,7 @@ impl Faults {
     fn is_targeted_now(&self, quorum: &Quorum, node: NodeId, counts: impl Fn(&FaultTrack) -> bool) -> bool {
         let on_quorum_side = quorum.is_connected(node);
         let applies = |tracked: &FaultTrack| {
-            tracked.is_declared() && tracked.applies_to(node) && !(tracked.impact.partitions && on_quorum_side)
+            tracked.is_declared() && tracked.applies_to(node) && !(tracked.impact.partitions() && on_quorum_side)
         };
         let is_halt_baseline_off = !on_quorum_side && quorum.liveness().disconnected.contains(&node);
         is_halt_baseline_off || self.tracks.iter().any(|tracked| counts(tracked) && applies(tracked))
@@ -417,7 +417,7 @@ impl Faults {
 
     /// Whether a fault other than an upgrade keeps `node` stopped or paused.
     pub(super) fn is_held_down(&self, node: NodeId) -> bool {
-        let other = |tracked: &&FaultTrack| !tracked.impact.upgrades;
+        let other = |tracked: &&FaultTrack| !tracked.impact.upgrades();
         self.tracks.iter().filter(other).any(|tracked| tracked.holds_down(node))
     }
 
@@ -443,7 +443,7 @@ impl Faults {
             return Some("no step has started it".to_owned());
         }
         let holds_down = |tracked: &&FaultTrack| {
-            let is_down = tracked.impact.explains_rpc_failure || nodes[node].process().alive() == Some(false);
+            let is_down = tracked.impact.explains_rpc_failure() || nodes[node].process().alive() == Some(false);
             tracked.outlasts_run() && tracked.applies_to(node) && is_down
         };
         let tracked = self.tracks.iter().find(holds_down)?;
@@ -456,10 +456,10 @@ impl Faults {
         let of = |tracked: &FaultTrack| {
             if !tracked.explains(node, run.now()) {
                 None
-            } else if tracked.is_declared() && tracked.fault.wipe && tracked.impact.removes_pods {
+            } else if tracked.is_declared() && tracked.fault.wipe && tracked.impact.removes_pods() {
                 // The data is deleted with the pod, at a time that only Kubernetes knows.
                 Some(0)
-            } else if tracked.may_be_in_effect(run.now()) && tracked.impact.blocks_writes {
+            } else if tracked.may_be_in_effect(run.now()) && tracked.impact.blocks_writes() {
                 // Lost writes show only after a restart, which may come after the heal.
                 Some(tracked.persisted_heights.get(&node).copied().unwrap_or(0))
             } else {
@@ -473,8 +473,9 @@ impl Faults {
     pub(crate) fn was_rpc_blocked(&self, node: NodeId, since: Ms) -> bool {
         let overlaps =
             |tracked: &FaultTrack| tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
-        (self.tracks.iter())
-            .any(|tracked| tracked.impact.explains_rpc_failure && tracked.targets.contains(&node) && overlaps(tracked))
+        (self.tracks.iter()).any(|tracked| {
+            tracked.impact.explains_rpc_failure() && tracked.targets.contains(&node) && overlaps(tracked)
+        })
     }
 
     /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.

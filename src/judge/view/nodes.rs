@@ -49,12 +49,12 @@ pub(crate) fn to_indices<'a, C: FromIterator<usize>>(nodes: impl IntoIterator<It
 pub(crate) struct NodeTrack {
     id: NodeId,
     name: String,
-    is_twin: bool,
+    is_started_by_fault: bool,
     /// The scenario's name for the software version that the node currently runs.
     version: String,
     /// The node that now holds this node's original consensus key.
     key_holder: NodeId,
-    /// Whether the node's process was ever started. A service or a twin never counts as started, so that no check of
+    /// Whether the node's process was ever started. A service or a node of a fault never does, so that no check of
     /// the chain waits for it.
     started: bool,
     /// The deadline by which a newly started node must catch up; `None` once it has caught up or the deadline has
@@ -74,7 +74,7 @@ impl NodeTrack {
         Self {
             id,
             name: name.to_owned(),
-            is_twin: plan.is_twin(id.0),
+            is_started_by_fault: plan.is_started_by_fault(id.0),
             version: node.map(|node| node.version.clone()).unwrap_or_default(),
             key_holder: id,
             started: node.is_some_and(|node| node.start == Start::Auto),
@@ -91,8 +91,8 @@ impl NodeTrack {
         &self.name
     }
 
-    pub(crate) const fn is_twin(&self) -> bool {
-        self.is_twin
+    pub(crate) const fn is_started_by_fault(&self) -> bool {
+        self.is_started_by_fault
     }
 
     pub(crate) fn version(&self) -> &str {
@@ -150,9 +150,9 @@ impl NodeTrack {
         last.filter(|sample| sample.sent > since && self.polls.rpc_failure().is_none())
     }
 
-    /// Whether the node waits for a `start` step. A twin does not: the effects of the faults say whether it runs.
+    /// Whether the node waits for a `start` step. A fault's node does not: the faults say whether it runs.
     pub(super) const fn awaits_start(&self) -> bool {
-        !self.started && !self.is_twin
+        !self.started && !self.is_started_by_fault
     }
 
     /// Whether the node is not part of the network yet: not started, or started late and still catching up.
@@ -234,7 +234,7 @@ impl Nodes {
 
     pub(super) fn on_sample(&mut self, node_id: NodeId, sample: &Sample) {
         let node = &mut self.tracks[node_id.0];
-        node.started = !node.is_twin;
+        node.started = !node.is_started_by_fault;
         node.polls.on_sample(sample);
         node.data.on_sample(sample);
     }

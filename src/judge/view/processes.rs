@@ -41,7 +41,7 @@ impl View {
                     self.on_unrequested_exit(node, component, &exit);
                 }
             }
-            NodeEvent::Wiped if self.nodes[node].is_twin() || self.faults.wipes(node) => {
+            NodeEvent::Wiped if self.nodes[node].is_started_by_fault() || self.faults.wipes(node) => {
                 self.on_data_lost(node);
                 self.txs.mark_wiped(node);
             }
@@ -63,7 +63,7 @@ impl View {
     }
 
     fn on_unrequested_exit(&mut self, node: NodeId, component: &str, exit: &str) {
-        if self.nodes[node].is_twin() {
+        if self.nodes[node].is_started_by_fault() {
             self.change = Some(Change::UnexpectedExit(node));
             return;
         }
@@ -91,7 +91,7 @@ impl View {
             || !self.chain.is_past_startup(&self.run, &self.nodes);
         // The crash already has a finding.
         let is_new = !is_expected && !node.process().crashed();
-        let joins = !self.nodes.is_service(node_id) && !node.is_twin() && (!node.started() || by_step);
+        let joins = !self.nodes.is_service(node_id) && !node.is_started_by_fault() && (!node.started() || by_step);
         let height = self
             .run
             .ready()

@@ -397,7 +397,8 @@ impl View {
             .unwrap_or(0)
     }
 
-    /// Returns the running nodes that must follow the chain: all but twins, seed nodes and disconnected nodes.
+    /// Returns the running nodes that must follow the chain: all but a fault's nodes, seed nodes and disconnected
+    /// nodes.
     #[must_use]
     pub fn following_nodes(&self) -> Vec<NodeName> {
         let is_running = |node: NodeId| self.nodes[node].started() && self.nodes[node].process().alive() != Some(false);

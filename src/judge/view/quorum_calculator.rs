@@ -165,7 +165,7 @@ impl QuorumCalculator<'_> {
         }
         // A restart or a revert that is in progress ends only when this node responds, so it cannot be the cause.
         let remains = |tracked: &FaultTrack| {
-            let is_restart = tracked.impact().terminates_processes && !tracked.impact().stops_running;
+            let is_restart = tracked.impact().terminates_processes() && !tracked.impact().stops_running();
             tracked.is_declared() && !is_restart && tracked.ending().or(tracked.reverted()).is_none()
         };
         let (liveness, without_quorum) =
@@ -215,7 +215,7 @@ impl QuorumCalculator<'_> {
         let in_effect = self.faults.ids_where(|other| other.may_be_in_effect(self.run.now()));
         // A generated schedule leaves the targets of each of its own faults time to catch up.
         let takes_budget = |other: &&FaultTrack| {
-            let only_slows_links = other.impact().on_links && other.impact().only_degrades();
+            let only_slows_links = other.impact().acts_on_links() && other.impact().only_degrades();
             !only_slows_links || other.step().is_none() && chaos.margin > Ms(0)
         };
         for other in in_effect.iter().map(|fault| &self.faults[*fault]).filter(takes_budget) {

@@ -49,11 +49,11 @@ impl RecoveryStatus<'_> {
     pub(super) fn must_recover(&self, fault: FaultId) -> Vec<NodeId> {
         let tracked = &self.faults[fault];
         // A batch still waits for nodes that are only slowed down.
-        let batch = tracked.impact().upgrades;
-        let takes_out = |impact: &Impact| impact.cuts_links || impact.explains_exit || impact.pauses;
+        let batch = tracked.impact().upgrades();
+        let takes_out = |impact: &Impact| impact.cuts_links() || impact.explains_exit() || impact.pauses();
         // While the chain is live, a partition holds down only the nodes that it disconnects.
         let depends_on_side =
-            |impact: &Impact| impact.partitions && !batch && self.quorum.liveness().live_since.is_some();
+            |impact: &Impact| impact.partitions() && !batch && self.quorum.liveness().live_since.is_some();
         let is_held_down = |node: &NodeId| {
             // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
             // fault that only slows nodes down.
@@ -68,10 +68,10 @@ impl RecoveryStatus<'_> {
             let is_halt_baseline_off =
                 tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(node);
             // A fault on a seed node ends only when that node has recovered.
-            let is_awaited = !tracked.impact().partitions && self.is_seed(*node);
+            let is_awaited = !tracked.impact().partitions() && self.is_seed(*node);
             is_halt_baseline_off && !is_awaited || self.faults.iter().any(by)
         };
-        if tracked.impact().partitions {
+        if tracked.impact().partitions() {
             return self
                 .nodes
                 .ids_where(|node_id| self.nodes[node_id].started() && !is_held_down(&node_id));
@@ -79,9 +79,9 @@ impl RecoveryStatus<'_> {
         let affected = tracked.targets().iter().chain(tracked.dependents());
         let awaited: Vec<NodeId> = affected
             .copied()
-            .filter(|node_id| !self.nodes[*node_id].is_twin())
+            .filter(|node_id| !self.nodes[*node_id].is_started_by_fault())
             .collect();
-        // A twin need not recover, so a fault on twins alone ends with the progress of the other nodes.
+        // A fault's own node need not recover, so a fault on such nodes alone ends with the progress of the others.
         match awaited.is_empty() && !tracked.targets().is_empty() {
             true => self
                 .nodes
@@ -149,7 +149,7 @@ impl RecoveryStatus<'_> {
     /// Whether a fault other than an upgrade is active on `node`.
     fn is_under_fault(&self, node: NodeId) -> bool {
         let mut faults = self.faults.iter();
-        faults.any(|tracked| tracked.is_declared() && !tracked.impact().upgrades && tracked.applies_to(node))
+        faults.any(|tracked| tracked.is_declared() && !tracked.impact().upgrades() && tracked.applies_to(node))
     }
 
     /// Whether the chain need not make blocks, so that a node has caught up when it has the same tip as the others.
@@ -160,7 +160,7 @@ impl RecoveryStatus<'_> {
     /// Describes why `node` is not known to share the first block above `mark` with the other nodes or, if there is
     /// no such block, its tip. `None` if it does, or if a fault still separates the nodes.
     fn describe_divergence(&self, node: NodeId, mark: u64) -> Option<String> {
-        let separates = |tracked: &FaultTrack| tracked.is_declared() && tracked.impact().cuts_links;
+        let separates = |tracked: &FaultTrack| tracked.is_declared() && tracked.impact().cuts_links();
         if !self.run.plan().network.records_branches() || self.faults.iter().any(separates) {
             return None;
         }

@@ -183,7 +183,7 @@ impl Lifetime {
         if let Action::Fault(other) = &step.action
             && matches!(other.targets, Targets::Nodes(_))
             && targets.iter().all(|target| replaced.contains(&target))
-            && !(other.impact().on_kube_nodes && other.impact().stops_running)
+            && !(other.impact().acts_on_kube_nodes() && other.impact().stops_running())
         {
             self.interval.end_at(Point::after(step.index));
         }
@@ -317,7 +317,7 @@ impl Plan {
     /// names.
     #[must_use]
     pub fn is_ended_by_start(&self, fault: &Fault) -> bool {
-        fault.impact().keeps_dead && !self.auto_restarts(fault)
+        fault.impact().keeps_dead() && !self.auto_restarts(fault)
     }
 
     /// Returns the IDs of the delays that stand for the latency of the network: they never end, and only background

@@ -67,7 +67,7 @@ pub struct Network {
     /// The scenario's own chain ID, genesis, accounts and process settings.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub overrides: crate::plan::overrides::Overrides,
-    /// All nodes, including those that start later, in file order. Twins come last.
+    /// All nodes, including those that start later, in file order. Those that a fault starts come last.
     pub nodes: Vec<Node>,
     /// The nodes that sign with another node's key, as through a shared remote signer, each with that validator.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -139,10 +139,16 @@ impl Network {
     /// The ID of [`Self::latency`] in records. It cannot collide with a step ID.
     pub const LATENCY_ID: &str = "[network]";
 
+    /// Returns the nodes that exist regardless of the faults: all but those that [only a fault
+    /// starts](Node::is_started_by_fault).
+    pub fn permanent_nodes(&self) -> impl Iterator<Item = &Node> + Clone {
+        self.nodes.iter().filter(|node| !node.is_started_by_fault())
+    }
+
     /// Returns the longest one-way [latency](Self::latency) of any link, including jitter; zero without one.
     #[must_use]
     pub fn max_latency(&self) -> Ms {
-        self.latency.as_ref().map_or(Ms(0), |delay| delay.impact().max_delay)
+        self.latency.as_ref().map_or(Ms(0), |delay| delay.impact().max_delay())
     }
 
     /// Returns [`Self::definition`] or [`Self::adapter_definition`]. A validated network has one of them.
@@ -378,17 +384,12 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the name of the twin of `validator`, such as `validator-0-twin`.
+    /// Returns whether the node stays down until a `start` step names it.
     #[must_use]
-    pub fn twin_name(validator: &str) -> NodeName {
-        format!("{validator}-twin")
+    pub fn is_started_by_step(&self) -> bool {
+        self.start == Start::Manual && !self.is_started_by_fault()
     }
 
-    /// Returns whether the node is a second instance of a validator.
-    #[must_use]
-    pub const fn is_twin(&self) -> bool {
-        self.twin_of.is_some()
-    }
     /// Returns the node whose initial consensus key this node uses.
     #[must_use]
     pub fn key_owner(&self) -> &NodeName {

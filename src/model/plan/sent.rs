@@ -9,7 +9,7 @@ use crate::quorum::ConsensusModel;
 use crate::{NodeName, Plan, Repeat, Step, StepQuorum, Version};
 
 /// The resources that a network gets before its start although no step of its scenario needs them, because they cannot
-/// be added to running nodes. Prepared twins are among the network's nodes.
+/// be added to running nodes. The nodes that such steps may start are among the network's nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Preparation {

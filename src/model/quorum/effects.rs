@@ -11,19 +11,27 @@ use crate::{Action, Disruption, Fault, LinkSet, NodeName, Plan};
 #[must_use]
 pub fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
     let impact = fault.impact();
-    let nodes = || plan.nodes_down_with(targets);
-    let spares_nodes = !targets.is_empty() && nodes().is_empty();
-    let down = || match fault.max_unavailable {
-        Some(count) => Effect::SomeDown { among: nodes(), count },
-        None => Effect::Down(nodes()),
-    };
-    let effects = [
-        (impact.offline && !spares_nodes).then(down),
-        impact.byzantine.then(|| Effect::Byzantine(nodes())),
-        impact.twins.then(|| Effect::Twinned(nodes())),
-        (impact.cuts_links).then(|| Effect::Cut(cut_links(plan, fault, &plan.node_names(targets)))),
-    ];
-    effects.into_iter().flatten().collect()
+    let mut effects = Vec::new();
+    if impact.takes_offline() {
+        let nodes = plan.nodes_down_with(targets);
+        let spares_nodes = !targets.is_empty() && nodes.is_empty();
+        if !spares_nodes {
+            effects.push(match fault.max_unavailable {
+                Some(count) => Effect::SomeDown { among: nodes, count },
+                None => Effect::Down(nodes),
+            });
+        }
+    }
+    if impact.is_byzantine() {
+        effects.push(Effect::Byzantine(plan.nodes_down_with(targets)));
+    }
+    if impact.starts_double_signers() {
+        effects.push(Effect::DoubleSigning(plan.nodes_down_with(targets)));
+    }
+    if impact.cuts_links() {
+        effects.push(Effect::Cut(cut_links(plan, fault, &plan.node_names(targets))));
+    }
+    effects
 }
 
 /// Returns the pairs of peers that a fault disconnects when it has these targets, lower index first.
@@ -53,7 +61,7 @@ pub fn linked_nodes(plan: &Plan, set: &LinkSet) -> BTreeSet<usize> {
 /// Returns `None` unless the fault [partitions](crate::Impact::partitions) the network.
 #[must_use]
 pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTreeSet<usize>> {
-    if !fault.impact().partitions {
+    if !fault.impact().partitions() {
         return None;
     }
     let sides = sides(plan, fault);
@@ -62,7 +70,7 @@ pub fn cut_off_nodes(plan: &Plan, fault: &Fault, powers: &[u64]) -> Option<BTree
         ..net_of(plan, plan.network.consensus)
     };
     let strongest = sides.iter().rev().max_by_key(|side| net.power_of(side))?;
-    let is_cut_off = |node: &usize| !strongest.contains(node) && !plan.is_twin(*node);
+    let is_cut_off = |node: &usize| !strongest.contains(node) && !plan.is_started_by_fault(*node);
     Some((0..powers.len()).filter(is_cut_off).collect())
 }
 
@@ -90,7 +98,7 @@ pub fn net_of(plan: &Plan, consensus: ConsensusModel) -> NetworkModel {
         consensus,
         powers: plan.network.nodes.iter().map(|node| node.power.max(least)).collect(),
         links: links(plan).collect(),
-        twins: plan.twins().collect(),
+        double_signers: plan.double_signers().collect(),
         signs_for: (plan.network.signs_for.iter())
             .filter_map(|(node, validator)| plan.node_index(node).zip(plan.node_index(validator)))
             .collect(),

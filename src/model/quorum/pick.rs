@@ -109,7 +109,7 @@ fn pick_f_plus_one(net: &NetworkModel, effects: &[Effect], voters: &[usize]) -> 
     let state = NetworkState::new(net, effects);
     if state.uncertain.is_empty()
         && net.signs_for.is_empty()
-        && net.twins.is_empty()
+        && net.double_signers.is_empty()
         && state.stays_connected(by_power.len())
     {
         return Ok(by_power);

@@ -428,7 +428,7 @@ fn brute_force(net: &NetworkModel, effects: &[Effect]) -> ExpectedLiveness {
     for effect in effects {
         match effect {
             Effect::Down(set) => downs.iter_mut().for_each(|mask| *mask |= bits(set)),
-            Effect::Byzantine(set) | Effect::Twinned(set) => byzantine_mask |= bits(set),
+            Effect::Byzantine(set) | Effect::DoubleSigning(set) => byzantine_mask |= bits(set),
             Effect::Cut(set) => cuts.extend(set.iter().copied()),
             Effect::SomeDown { among, count } => {
                 let choices = (0..1_u32 << nodes).filter(|mask| mask & !bits(among) == 0);

@@ -336,7 +336,7 @@ impl Collector {
         let fault_descriptions = (plan.every_fault())
             .filter(|fault| matches!(fault.targets, Targets::Nodes(_)) && has_started(&fault.id))
             .map(|fault| (fault.id.clone(), describe::describe_fault(fault)));
-        let restarts = plan.every_fault().filter(|fault| fault.impact().restarts);
+        let restarts = plan.every_fault().filter(|fault| fault.impact().restarts());
         let origin = &self.state.origin;
         let wall = ms(Ms(origin.wall)) + zero;
         // While the run is in progress, the page follows the end of the logs.

@@ -207,7 +207,7 @@ impl Actions<'_, '_> {
         }
         let mut keys = variant.to_toml(&targets, &others);
         let impact = example.impact();
-        if impact.only_degrades() && (impact.drops_packets || impact.consumes_cpu) {
+        if impact.only_degrades() && (impact.drops_packets() || impact.consumes_cpu()) {
             // The load may need more than is left.
             keys = format!("{keys}\nallow = [\"{}\"]", FindingCode::LivenessStall);
         }
@@ -224,7 +224,7 @@ impl Actions<'_, '_> {
             draft.candidate.steps[index].trigger = trigger;
             if is_exclusive {
                 draft.push(hold);
-                if impact.blocks_writes {
+                if impact.blocks_writes() {
                     // A node may stop working after a failed write, until its operator restarts it.
                     push_fault(
                         draft,

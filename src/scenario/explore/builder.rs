@@ -84,7 +84,7 @@ impl<'a> Builder<'a> {
             .network
             .nodes
             .iter()
-            .filter(|node| node.start == Start::Manual && !node.is_twin() && !plan.network.is_differing(node));
+            .filter(|node| node.is_started_by_step() && !plan.network.is_differing(node));
         let services = plan
             .services
             .iter()
@@ -129,14 +129,14 @@ impl<'a> Builder<'a> {
         self.draft.to_candidate()
     }
 
-    /// Returns the names of all nodes but twins, and the differing nodes that start after the last step.
+    /// Returns the names of the permanent nodes, without the differing nodes that start after the last step.
     pub(super) fn nodes(&self) -> Vec<NodeName> {
         let network = &self.plan.network;
         let starts_last = |node: &Node| node.start == Start::Manual && network.is_differing(node);
         let nodes = network
             .nodes
             .iter()
-            .filter(|node| !node.is_twin() && !starts_last(node));
+            .filter(|node| !node.is_started_by_fault() && !starts_last(node));
         nodes.map(|node| node.name.clone()).collect()
     }
 

@@ -31,14 +31,14 @@ pub(super) fn is_exclusive(fault: &Fault) -> bool {
         .disruptions
         .iter()
         .any(|disruption| matches!(disruption, Disruption::DiskIo(_)));
-    acts_on_io || makes_targets_faulty(fault) || fault.impact().drops_packets
+    acts_on_io || makes_targets_faulty(fault) || fault.impact().drops_packets()
 }
 
 /// Returns whether a fault goes beyond crashes and lost messages, from any number of which a chain must recover.
 #[must_use]
 pub fn makes_targets_faulty(fault: &Fault) -> bool {
     let impact = fault.impact();
-    fault.wipe || impact.byzantine || impact.twins || impact.may_stay_online
+    fault.wipe || impact.is_byzantine() || impact.starts_double_signers() || impact.may_stay_online()
 }
 
 /// Faults may halt the chain, but no step may need blocks while they do.
@@ -76,7 +76,7 @@ fn check_links_in_use(plan: &Plan, timeline: &FaultTimeline) -> Result<(), Strin
                 let point = Point::before(step.index);
                 let is_stopped = |node: &NodeName| {
                     timeline.lifetimes().any(|other| {
-                        other.fault.impact().stops_running
+                        other.fault.impact().stops_running()
                             && other.fault.targets.nodes().contains(node)
                             && other.on_target(node).activity(point) != Activity::Inactive
                     })
@@ -102,7 +102,7 @@ fn check_links_in_use(plan: &Plan, timeline: &FaultTimeline) -> Result<(), Strin
 fn check_complete_cuts(plan: &Plan) -> Result<(), String> {
     for (_, fault) in plan.faults() {
         for (links, _) in fault.link_impairments() {
-            let mut nodes = plan.network.nodes.iter().filter(|node| !node.is_twin());
+            let mut nodes = plan.network.permanent_nodes();
             if let LinkSet::Between(sides) = links
                 && let Some(node) = nodes.find(|node| !sides.iter().any(|side| side.contains(&node.name)))
             {
@@ -148,7 +148,7 @@ fn check_fault_model(plan: &Plan) -> Result<(), String> {
                 let effects = effects_of(plan, fault, &targets);
                 if effects
                     .iter()
-                    .any(|effect| matches!(effect, Effect::Byzantine(_) | Effect::Twinned(_)))
+                    .any(|effect| matches!(effect, Effect::Byzantine(_) | Effect::DoubleSigning(_)))
                 {
                     byzantine.extend(&targets);
                 }
@@ -165,7 +165,7 @@ fn check_fault_model(plan: &Plan) -> Result<(), String> {
     let nodes = plan.network.nodes.iter().enumerate();
     faulty.extend(
         nodes
-            .filter(|(_, node)| node.start == Start::Manual && !node.is_twin())
+            .filter(|(_, node)| node.is_started_by_step())
             .map(|(index, _)| index),
     );
     let byzantine: Vec<_> = byzantine.into_iter().collect();

@@ -113,10 +113,10 @@ impl Delay {
         let members = resolve_regions(step, regions, out);
         let (latencies, members) = (resolve_latencies(regions, table, out)?, members?);
         let listed = |node: &NodeName| members.iter().position(|region| region.contains(node));
-        let validators: BTreeMap<NodeName, NodeName> = (step.net.plan.twins())
-            .map(|(twin, validator)| (step.net.name(twin), step.net.name(validator)))
+        let validators: BTreeMap<NodeName, NodeName> = (step.net.plan.double_signers())
+            .map(|(signer, validator)| (step.net.name(signer), step.net.name(validator)))
             .collect();
-        // An unlisted twin is in the region of its validator.
+        // An unlisted double signer is in the region of its validator.
         let region = |node: &NodeName| listed(node).or_else(|| listed(validators.get(node)?));
         let mut links: BTreeMap<Ms, Vec<(NodeName, NodeName)>> = BTreeMap::new();
         for link in step.net.plan.links_of(&step.net.all_nodes()) {

@@ -100,8 +100,13 @@ fn resolve_sides(
             return out.reject(code::PARTITION, &given.at, message, "does not cover every node", help);
         }
     }
-    for (twin, validator) in step.net.plan.twins().filter(|(twin, _)| !listed.contains(twin)) {
-        sides.iter_mut().find(|side| side.contains(&validator))?.insert(twin);
+    for (signer, validator) in step
+        .net
+        .plan
+        .double_signers()
+        .filter(|(signer, _)| !listed.contains(signer))
+    {
+        sides.iter_mut().find(|side| side.contains(&validator))?.insert(signer);
     }
     disjoint.then_some(sides)
 }

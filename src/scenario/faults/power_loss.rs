@@ -47,7 +47,7 @@ impl FaultTable for PowerLoss {
     fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
         if let Some(id) = step
             .timeline
-            .active_fault_on(fault.targets.nodes(), |other| other.impact().blocks_writes)
+            .active_fault_on(fault.targets.nodes(), |other| other.impact().blocks_writes())
         {
             let message = format!("cannot verify a power loss while `{id}` keeps the probe from writing to the disk");
             out.report(

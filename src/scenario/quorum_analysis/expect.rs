@@ -195,7 +195,7 @@ impl<'a> Analyzer<'a> {
         }
         let plan = self.plan;
         let mut active = self.disabling_faults(step);
-        active.retain(|fault| !fault.impact().partitions);
+        active.retain(|fault| !fault.impact().partitions());
         let Some(ids) = covering_faults(plan.network.nodes.iter().map(|node| &node.name), &active) else {
             return;
         };
@@ -218,7 +218,7 @@ impl<'a> Analyzer<'a> {
         let plan = self.plan;
         let Some(fault) = plan.fault(of) else { return };
         let nodes: Vec<&NodeName> = match &fault.targets {
-            _ if fault.impact().partitions => plan.network.nodes.iter().map(|node| &node.name).collect(),
+            _ if fault.impact().partitions() => plan.network.nodes.iter().map(|node| &node.name).collect(),
             Targets::Nodes(names) => names.iter().collect(),
             Targets::Leader { .. } => return,
         };

@@ -69,7 +69,7 @@ impl Analyzer<'_> {
         let names_target = (expect.nodes.iter().flatten()).any(|node| fault.targets.nodes().contains(node));
         // Without `during`, an expectation that names a node which the fault has taken out waits for that node.
         if names_target && !fault.impact().only_degrades() {
-            let holds_down = fault.impact().terminates_processes || fault.impact().pauses;
+            let holds_down = fault.impact().terminates_processes() || fault.impact().pauses();
             return (is_demanded && holds_down)
                 .then(|| format!("this expectation cannot be met during `{id}`, which keeps one of its nodes down"));
         }
@@ -101,7 +101,7 @@ impl Analyzer<'_> {
     /// which a healthy chain takes `length`.
     fn estimate_missed_proposals(&self, fault: &Fault, length: Ms) -> Ms {
         let network = &self.plan.network;
-        let holds_down = fault.impact().terminates_processes || fault.impact().pauses;
+        let holds_down = fault.impact().terminates_processes() || fault.impact().pauses();
         if network.consensus != ConsensusModel::Bft || !holds_down {
             return Ms(0);
         }

@@ -18,9 +18,9 @@ impl Analyzer<'_> {
         }
         let before = self.sums.before(index);
         let after = self.sums.after(index);
-        // Progress that depends on a twin is the purpose of a twin in a partition. Expectations are still checked.
+        // Progress that depends on a double signer is its purpose in a partition. Expectations are still checked.
         let (_, effects) = self.sums.inputs(&after, &after.outages());
-        if after.liveness == Undetermined && effects.iter().any(|effect| matches!(effect, Effect::Twinned(_))) {
+        if after.liveness == Undetermined && effects.iter().any(|effect| matches!(effect, Effect::DoubleSigning(_))) {
             return;
         }
         if !after.is_inherently_undetermined() {

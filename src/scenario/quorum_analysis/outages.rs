@@ -6,7 +6,7 @@ use trialnet_model::fault::timeline::{Activity, FaultTimeline, Interval, Lifetim
 use trialnet_model::plan::upgrade::Upgrade;
 use trialnet_model::quorum::effects::effects_of;
 use trialnet_model::quorum::{Effect, ExpectedLiveness, NetworkModel, evaluate};
-use trialnet_model::{Action, Fault, Node, NodeName, Plan, Start, Step, Targets};
+use trialnet_model::{Action, Fault, Node, NodeName, Plan, Step, Targets};
 
 /// The reason for an [`Outage`].
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ impl<'a> Outage<'a> {
 pub(super) fn find_outages<'a, 'n>(plan: &'a Plan, net_at: impl Fn(Point) -> &'n NetworkModel) -> Vec<Outage<'a>> {
     let mut outages = Vec::new();
     for (index, node) in plan.network.nodes.iter().enumerate() {
-        if node.start == Start::Manual && !node.is_twin() {
+        if node.is_started_by_step() {
             let effects = vec![Effect::Down([index].into())];
             let starts = |action: &Action| matches!(action, Action::Start { nodes } if nodes.contains(&node.name));
             let interval = Interval::certain(Point::before(0), plan.find_step_end(0, starts));
@@ -114,7 +114,7 @@ fn planned_effects(plan: &Plan, net: &NetworkModel, fault: &Fault) -> (Vec<Effec
     let effects = effects_of(plan, fault, &targets);
     let impact = fault.impact();
     if matches!(fault.targets, Targets::Nodes(_)) || targets.len() == 1 || effects.is_empty() {
-        return (effects, !impact.may_stay_online);
+        return (effects, !impact.may_stay_online());
     }
     let halts_alone = |node: &usize| {
         let others = (0..net.powers.len()).filter(|other| other != node).collect();
@@ -122,7 +122,7 @@ fn planned_effects(plan: &Plan, net: &NetworkModel, fault: &Fault) -> (Vec<Effec
     };
     // An isolated node is equivalent to a node that is down, unless it holds a quorum alone. A Byzantine node is
     // unresponsive at worst and harmless at best.
-    let is_certain = impact.offline || impact.cuts_links && targets.iter().all(halts_alone);
+    let is_certain = impact.takes_offline() || impact.cuts_links() && targets.iter().all(halts_alone);
     let among = targets.into_iter().collect();
     (vec![Effect::SomeDown { among, count: 1 }], is_certain)
 }
@@ -170,7 +170,7 @@ fn stranded_nodes(plan: &Plan, upgrade: &Upgrade) -> BTreeSet<usize> {
     let nodes = plan.network.nodes.iter().enumerate();
     let stays = |name: &String| upgrade.nodes().all(|node| node != name) && !(changes_binary && is_new(name));
     nodes
-        .filter(|(_, node)| stays(&node.name) && !node.is_twin())
+        .filter(|(_, node)| stays(&node.name) && !node.is_started_by_fault())
         .map(|(index, _)| index)
         .collect()
 }

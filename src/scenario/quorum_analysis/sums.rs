@@ -179,8 +179,8 @@ impl<'a> QuorumSums<'a> {
             match (activity(outage), &outage.effects[..]) {
                 (Activity::Inactive, _) | (_, []) => {}
                 (Activity::Certainly, _) if outage.is_effective => certain.push(index),
-                // A twin can give a side a quorum, so the best case includes the twins that only may be running.
-                (_, [Effect::Twinned(_)]) => certain.push(index),
+                // A double signer can give a side a quorum, so the best case includes those that only may be running.
+                (_, [Effect::DoubleSigning(_)]) => certain.push(index),
                 _ => possible.push(index),
             }
         }

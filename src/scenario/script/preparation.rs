@@ -18,8 +18,8 @@ pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_step
     let mut extended = running.clone();
     extended.add_step(sent);
     if let Action::Fault(fault) = &sent.step.action {
-        for twin in fault.twins() {
-            check_twin(running, needed, &twin)?;
+        for node in fault.started_nodes() {
+            check_fault_node(running, needed, &node)?;
         }
     }
     if let Some(node) = extended.fuse_nodes().difference(&running.fuse_nodes()).next() {
@@ -54,19 +54,20 @@ pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_step
     check_order(&extended, planned_steps)
 }
 
-fn check_twin(running: &Plan, needed: &Plan, twin: &NodeName) -> Result<(), Box<Problem>> {
+/// Checks that a node that a fault starts is in the running network, with the peers that the fault needs.
+fn check_fault_node(running: &Plan, needed: &Plan, name: &NodeName) -> Result<(), Box<Problem>> {
     let links_of = |plan: &Plan| {
-        let links = plan.links_of(&plan.node_indices([twin])).into_iter();
+        let links = plan.links_of(&plan.node_indices([name])).into_iter();
         links.flat_map(|(one, other)| [one, other]).collect::<BTreeSet<_>>()
     };
-    if running.node_index(twin).is_none() {
-        let mut nodes = needed.network.nodes.iter().filter(|node| node.name == *twin);
-        let validator = nodes.find_map(|node| node.twin_of.as_deref()).unwrap_or_default();
-        let message = format!("the nodes have already started without `{twin}` among their peers");
+    if running.node_index(name).is_none() {
+        let mut nodes = needed.network.nodes.iter().filter(|node| node.name == *name);
+        let validator = nodes.find_map(|node| node.double_signs_as()).map_or("", String::as_str);
+        let message = format!("the nodes have already started without `{name}` among their peers");
         return Err(lacks_resource(message, PreparedResource::Twins, validator));
     }
     if links_of(running) != links_of(needed) {
-        let message = format!("the nodes have already started with other peers for `{twin}`");
+        let message = format!("the nodes have already started with other peers for `{name}`");
         return Err(not_prepared(
             message,
             "remove `peers`, and separate the twin with `partition` or `cut_link`",

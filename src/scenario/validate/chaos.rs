@@ -277,7 +277,12 @@ fn check_generated_twins(net: &CheckedNetwork, raw: &At<raw::Chaos>, out: &mut R
     let changes_validators = net.plan.upgrades().next().is_some() || net.plan.power_changes().next().is_some();
     let message = if validators.is_empty() {
         "the chain does not tolerate a twin of any validator that `[chaos]` may target"
-    } else if changes_validators || net.plan.faults().any(|(_, fault)| fault.impact().twins) {
+    } else if changes_validators
+        || net
+            .plan
+            .faults()
+            .any(|(_, fault)| fault.impact().starts_double_signers())
+    {
         "cannot generate twins while steps start twins, upgrade nodes or change the validator set"
     } else {
         return Some(validators);
@@ -502,7 +507,7 @@ fn require_schedule_support(
         FaultDuration::For(_) | FaultDuration::Immediate => true,
         // Kubernetes restarts the container of an attached pod.
         FaultDuration::UntilKubeletRestart => {
-            fault.impact().keeps_dead && !net.plan.all_nodes_have(Capability::Supervisor)
+            fault.impact().keeps_dead() && !net.plan.all_nodes_have(Capability::Supervisor)
         }
         FaultDuration::UntilHealed => false,
     };

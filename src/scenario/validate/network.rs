@@ -32,9 +32,8 @@ use self::kubernetes::{
 use self::overrides::{apply_genesis_settings, apply_process_overrides};
 use self::services::{connect_services, service_tables, validate_services};
 use self::shared_keys::validate_shared_keys;
-use self::step_prerequisites::{prepare_config_keys, prepare_for_sent_steps, prepare_twins};
+use self::step_prerequisites::{prepare_config_keys, prepare_fault_nodes, prepare_for_sent_steps};
 use self::topology::apply_topology;
-use self::twins::reads_evidence;
 use self::versions::{
     add_default_version, add_version, check_combined_config, check_config, check_version, require_config_defaults,
     validate_config_overrides, validate_versions,
@@ -89,7 +88,7 @@ pub(super) fn validate_network(
     {
         net.plan.network.differences = super::differing::validate_differences(&net, raw, key, out).unwrap_or_default();
     }
-    prepare_twins(&mut net, raw, out);
+    prepare_fault_nodes(&mut net, raw, out);
     connect_services(&mut net, service_tables(raw), out);
     net.can_analyze = chain.is_some_and(|chain| chain.is_valid) && out.error_count() == known_errors;
     if let Some(network) = &raw.network {
@@ -99,7 +98,7 @@ pub(super) fn validate_network(
         net.plan.network.published = self::publish::validate_publish(&net, table, out);
     }
     self::empty_blocks::apply_empty_blocks(&mut net);
-    net.plan.network.commits_evidence = reads_evidence(&net);
+    net.plan.network.commits_evidence = net.reads_evidence();
     net
 }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
 use trialnet_chain::{Chain, Queries, RPC};
 use trialnet_model::capability::NodeKind;
+use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::{Attach, Invariants, Node, NodeName, ObserveFrom, Outcome, Plan, Timeouts};
 
 use crate::diag::{Span, list};
@@ -67,12 +68,20 @@ pub(crate) struct CheckedNetwork {
 }
 
 impl CheckedNetwork {
-    /// Returns the nodes that satisfy `matches`, without twins, which are selected only by name.
+    /// Returns the permanent nodes that satisfy `matches`. Those that a fault starts are selected only by name.
     pub(crate) fn nodes_where(&self, matches: impl Fn(&Node) -> bool) -> Nodes {
         let nodes = &self.plan.network.nodes;
         (0..nodes.len())
-            .filter(|index| !nodes[*index].is_twin() && matches(&nodes[*index]))
+            .filter(|index| !nodes[*index].is_started_by_fault() && matches(&nodes[*index]))
             .collect()
+    }
+
+    /// Returns whether trialnet can read the evidence of double signs from the chain's blocks.
+    pub(crate) fn reads_evidence(&self) -> bool {
+        let queries = self.plan.network.queries();
+        let reads_cometbft =
+            queries.is_some_and(|queries| queries.client == Some(BuiltinClient::Cometbft) && queries.block.is_none());
+        reads_cometbft || self.chain.is_some_and(|chain| chain.info().commits_evidence)
     }
 
     pub(crate) fn all_nodes(&self) -> Nodes {

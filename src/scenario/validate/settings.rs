@@ -10,7 +10,7 @@ use super::phase_results::{CheckedNetwork, CheckedSettings};
 use super::reporter::Reporter;
 use super::steps::expect::finality::{finality_timeout, validate_max_finality_stall};
 use super::steps::generated::is_generated;
-use super::steps::select::resolve_node_or_twin;
+use super::steps::select::resolve_any_node;
 use super::values::MAX_DURATION;
 use crate::diag::nearest;
 use crate::raw::{self, At, OptionalKey as _};
@@ -137,7 +137,7 @@ fn validate_outcome(net: &CheckedNetwork, raw: Option<&At<raw::Outcome>>, out: &
         && node.value != Outcome::ANY_NODE
         && net.plan.service(node).is_none()
     {
-        resolve_node_or_twin(net, node, out);
+        resolve_any_node(net, node, out);
     }
     let only = raw.allowed_codes.is_some() || raw.only.value() == Some(true);
     raw.verdict.value().map(|verdict| Outcome {

@@ -33,9 +33,9 @@ const SIDES: &str = r#"["validator-0", "validator-1"], ["validator-2", "validato
 async fn every_fault_on_a_pod_is_verified_and_reverted() {
     let api = cluster().await;
     let mut examples = fault_text::examples();
-    examples.retain(|(_, fault)| !fault.impact().on_kube_nodes && !fault.impact().twins);
+    examples.retain(|(_, fault)| !fault.impact().acts_on_kube_nodes() && !fault.impact().starts_double_signers());
     let by_persistence = examples.into_iter().into_group_map_by(|(_, fault)| {
-        if fault.impact().consumes_disk {
+        if fault.impact().consumes_disk() {
             "memory"
         } else {
             "volume"

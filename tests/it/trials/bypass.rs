@@ -28,12 +28,12 @@ impl Bypass {
         let repeats: Vec<&Fault> = plan.repeats.iter().map(|repeat| &repeat.fault).collect();
         let all = || faults.iter().chain(&repeats);
         let by_leader = all().any(|fault| matches!(fault.targets, Targets::Leader { .. }));
-        if plan.chaos.is_some() || by_leader || !all().any(|fault| fault.impact().on_links) {
+        if plan.chaos.is_some() || by_leader || !all().any(|fault| fault.impact().acts_on_links()) {
             return None;
         }
         // A node that is down has no sockets, so the verdict is certain only for nodes that always run.
         let mut stopped: BTreeSet<&String> = plan.upgrades().flat_map(|(_, upgrade)| upgrade.nodes()).collect();
-        stopped.extend((all().filter(|fault| !fault.impact().on_links)).flat_map(|fault| fault.targets.nodes()));
+        stopped.extend((all().filter(|fault| !fault.impact().acts_on_links())).flat_map(|fault| fault.targets.nodes()));
         let nodes = &plan.network.nodes;
         let runs = |node: usize| nodes[node].start == Start::Auto && !stopped.contains(&nodes[node].name);
         let mut pairs = plan.network.links.clone();

@@ -283,8 +283,8 @@ fn node_variables(plan: &Plan, node: &Node, sealers: &[[u8; 20]]) -> Result<Valu
     let key = Key::derive(plan.key_seed(), Purpose::Validator, node.key_owner());
     let seals_first_block = sealers.get(1) == Some(&key.account());
     // A future sealer has its key from the start. Other nodes reject its blocks until it is voted in.
-    let keystore =
-        (plan.ever_validates(node) || node.is_twin()).then(|| json_file(&key.keystore_file(seals_first_block)));
+    let keystore = (plan.ever_validates(node) || node.double_signs_as().is_some())
+        .then(|| json_file(&key.keystore_file(seals_first_block)));
     Ok(json!({ "settings": settings, "account": key.address(), "keystore": keystore }))
 }
 

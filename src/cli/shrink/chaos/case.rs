@@ -45,21 +45,25 @@ impl Case {
         let mut removed = Vec::new();
         for (group, size) in &self.group_sizes {
             let nodes = plan.network.nodes.iter();
-            let members = nodes.filter(|node| node.group == *group && !node.is_twin());
+            let members = nodes.filter(|node| node.group == *group && !node.is_started_by_fault());
             removed.extend(members.skip(*size).map(|node| node.name.clone()));
         }
         removed
     }
 
-    /// Removes the nodes that a scenario cannot name from the sides of partitions: the removed nodes, and the twins
-    /// that no remaining fault starts.
+    /// Removes the nodes that a scenario cannot name from the sides of partitions: the removed nodes, and those that
+    /// only a removed fault would start.
     pub(super) fn without_absent_nodes(mut self, plan: &Plan) -> Self {
         let of_steps = plan.faults().filter(|_| self.with_steps).map(|(_, fault)| fault);
         let faults = self.schedule.iter().map(|timed| &timed.fault).chain(of_steps);
-        let used: Vec<_> = faults.flat_map(Fault::twins).collect();
-        let twins = plan.network.nodes.iter().filter(|node| node.is_twin());
+        let used: Vec<_> = faults.flat_map(Fault::started_nodes).collect();
+        let of_faults = plan.network.nodes.iter().filter(|node| node.is_started_by_fault());
         let mut absent = self.removed_nodes(plan);
-        absent.extend(twins.map(|node| node.name.clone()).filter(|twin| !used.contains(twin)));
+        absent.extend(
+            of_faults
+                .map(|node| node.name.clone())
+                .filter(|name| !used.contains(name)),
+        );
         for disruption in self.schedule.iter_mut().flat_map(|timed| &mut timed.fault.disruptions) {
             if let Disruption::Link(LinkSet::Between(sides), _) = disruption {
                 sides
@@ -152,7 +156,7 @@ impl Reducer for Failure {
     }
 
     /// Applies only where validation ensures that a correct chain passes with fewer nodes. It does not for the original
-    /// steps, for a schedule with `allow_halt`, or for faulty validators such as twins, of which a smaller network
+    /// steps, for a schedule with `allow_halt`, or for Byzantine validators, of which a smaller network
     /// tolerates fewer. Trialnet cannot remove a pod that it has not created.
     fn with_group_size(&self, case: &Case, group: &str, size: usize) -> Option<Case> {
         let defines_nodes = self.plan.all_nodes_have(Capability::KnownSpec);

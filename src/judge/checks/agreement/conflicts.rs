@@ -288,12 +288,14 @@ fn conflicts_between_nodes(table: &AgreementTable) -> impl Iterator<Item = &Conf
     table.conflicts.values().filter(|conflict| conflict.is_between_nodes())
 }
 
-/// Returns the nodes of a minority that get a finding. A twin is Byzantine on purpose, so it gets one only if the group
-/// has no other nodes.
+/// Returns the nodes of a minority that get a finding. A node that a fault starts is Byzantine on purpose, so it gets
+/// one only if the group has no other nodes.
 fn select_blamed(view: &View, group: &Group) -> impl Iterator<Item = NodeId> {
-    let is_twin = |node: NodeId| view.nodes[node].is_twin();
-    let only_twins = group.members.iter().all(is_twin);
-    group.members.iter().filter(move |node| only_twins || !is_twin(*node))
+    let blames_all = group.members.iter().all(|node| view.nodes[node].is_started_by_fault());
+    group
+        .members
+        .iter()
+        .filter(move |node| blames_all || !view.nodes[*node].is_started_by_fault())
 }
 
 /// Returns the time at which a conflict is reported even if some nodes have not reported a hash for its height.

@@ -68,7 +68,7 @@ impl History {
     ) {
         let process = view.nodes[node].process();
         let has_disk_fault = view.faults.iter().any(|tracked| {
-            let loses_writes = tracked.impact().discards_writes || tracked.impact().blocks_writes;
+            let loses_writes = tracked.impact().discards_writes() || tracked.impact().blocks_writes();
             loses_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
         });
         let may_be_damaged = has_disk_fault || process.start_height() >= below.saturating_sub(1).max(1);
@@ -152,7 +152,7 @@ impl History {
         let now = view.run.now();
         // A node that cannot write may have served a block from its memory.
         let could_not_write = view.faults.iter().any(|tracked| {
-            tracked.impact().blocks_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
+            tracked.impact().blocks_writes() && tracked.planned().is_some() && tracked.targets().contains(&node)
         });
         if could_not_write {
             return None;

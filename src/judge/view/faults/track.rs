@@ -267,7 +267,7 @@ impl FaultTrack {
             Targets::Leader { .. } => Vec::new(),
         };
         let mut required_by = plan.nodes_down_with(&targets);
-        required_by.retain(|node| fault.impact().offline && !targets.contains(node));
+        required_by.retain(|node| fault.impact().takes_offline() && !targets.contains(node));
         let required_by: BTreeSet<NodeId> = to_node_ids(required_by);
         let recovery_timeout = plan.steps.iter().find_map(|step| match &step.action {
             Action::Expect(Expect {
@@ -379,8 +379,8 @@ impl FaultTrack {
 
     /// Whether the fault is verified and its revert has not begun.
     pub(crate) fn is_certain(&self, now: Ms) -> bool {
-        // A twin can give a side a quorum, so the assumption that favors the chain is that it runs.
-        if self.impact.twins {
+        // A double signer can give a side a quorum, so the assumption that favors the chain is that it runs.
+        if self.impact.starts_double_signers() {
             return self.is_declared();
         }
         // Kubernetes may restart a target before its absence is recorded, or reschedule a drained pod on another
@@ -389,16 +389,16 @@ impl FaultTrack {
         self.verified.is_some()
             && !matches!(self.fault.duration, FaultDuration::Immediate)
             && !self.auto_restarts
-            && !self.impact.may_stay_online
-            && !self.impact.consumes_disk
-            && !self.impact.halts_for_upgrade
+            && !self.impact.may_stay_online()
+            && !self.impact.consumes_disk()
+            && !self.impact.halts_for_upgrade()
             && self.certain_until().is_none_or(|until| now < until)
     }
 
     /// Whether the fault may still be active when the run ends. That is allowed for a node that was stopped and never
     /// restarted, and for a node that halted at an upgrade height.
     pub(crate) fn may_persist(&self) -> bool {
-        let dead = self.impact.keeps_dead || self.impact.halts_for_upgrade;
+        let dead = self.impact.keeps_dead() || self.impact.halts_for_upgrade();
         let held = matches!(
             self.fault.duration,
             FaultDuration::UntilHealed | FaultDuration::UntilKubeletRestart
@@ -414,13 +414,13 @@ impl FaultTrack {
     /// Whether the fault terminates this component of its targets once, as a kill does. It then does not explain an
     /// exit after the component has restarted.
     pub(crate) fn terminates_once(&self, component: &str) -> bool {
-        self.impact.one_shot && self.fault.component.as_ref().is_none_or(|target| target == component)
+        self.impact.is_one_shot() && self.fault.component.as_ref().is_none_or(|target| target == component)
     }
 
     /// Whether trialnet may stop or start a target's process because of this fault. This is also true for a
     /// misbehavior, because clearing one may require a restart.
-    pub(crate) const fn restarts_processes(&self) -> bool {
-        self.impact.explains_exit || self.impact.misbehaves
+    pub(crate) fn restarts_processes(&self) -> bool {
+        self.impact.explains_exit() || self.impact.misbehaves()
     }
 
     /// Whether a step with this action reverts the fault, at least for some targets.
@@ -481,7 +481,7 @@ impl FaultTrack {
     pub(crate) fn restart_wait_began(&self) -> Option<Ms> {
         match self.auto_restarts {
             true => self.verified,
-            false => self.reverted.filter(|_| self.impact.replaces_containers),
+            false => self.reverted.filter(|_| self.impact.replaces_containers()),
         }
     }
 
@@ -491,12 +491,12 @@ impl FaultTrack {
 
     /// Whether this fault stands for a batch of nodes that is being upgraded and has not passed its health check yet.
     pub(crate) const fn is_upgrading(&self) -> bool {
-        self.impact.upgrades && self.planned.is_some() && self.gated.is_none()
+        self.impact.upgrades() && self.planned.is_some() && self.gated.is_none()
     }
 
     /// Returns the nodes of which no process runs while the fault is active.
     pub(crate) fn stopped_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let stops_all = self.impact.stops_running && self.fault.component.is_none();
+        let stops_all = self.impact.stops_running() && self.fault.component.is_none();
         self.targets
             .iter()
             .copied()
@@ -505,7 +505,7 @@ impl FaultTrack {
 
     /// Whether the fault currently keeps the node stopped or paused.
     pub(crate) fn holds_down(&self, node: NodeId) -> bool {
-        let down = self.impact.terminates_processes || self.impact.pauses;
+        let down = self.impact.terminates_processes() || self.impact.pauses();
         down && self.is_declared() && self.applies_to(node)
     }
 }

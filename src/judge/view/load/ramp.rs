@@ -53,7 +53,7 @@ impl LoadView<'_> {
             };
             let end = tracked.recovered().or(tracked.gated());
             let blocks_load =
-                tracked.impact().explains_rpc_failure && tracked.targets().iter().any(|node| nodes.contains(node));
+                tracked.impact().explains_rpc_failure() && tracked.targets().iter().any(|node| nodes.contains(node));
             planned < to && end.is_none_or(|end| end > from.max(self.start)) && (planned > self.start || blocks_load)
         })
     }

@@ -52,8 +52,8 @@ fn safety_ends_at_exactly_one_third() {
 }
 
 #[test]
-fn the_explanation_says_whether_twins_may_fork_the_chain() {
-    for (twinned, expected) in [
+fn the_explanation_says_whether_double_signers_may_fork_the_chain() {
+    for (validators, expected) in [
         (
             &[0][..],
             "; safety must hold: Byzantine power 10 of 40 is below one third",
@@ -64,10 +64,10 @@ fn the_explanation_says_whether_twins_may_fork_the_chain() {
         ),
     ] {
         let net = NetworkModel {
-            twins: [(4, 0), (5, 1)].into(),
+            double_signers: [(4, 0), (5, 1)].into(),
             ..bft(&[10, 10, 10, 10, 0, 0])
         };
-        let text = evaluate(&net, &[Effect::Twinned(twinned.iter().copied().collect())]).explanation;
+        let text = evaluate(&net, &[Effect::DoubleSigning(validators.iter().copied().collect())]).explanation;
         assert!(text.ends_with(expected), "{text}");
     }
 }
@@ -110,13 +110,19 @@ fn a_search_is_exhaustive_only_within_its_budget() {
 }
 
 #[test]
-fn f_plus_one_skips_a_validator_whose_twin_keeps_signing() {
+fn f_plus_one_skips_a_validator_whose_key_another_node_signs_with() {
     let net = NetworkModel {
-        twins: [(4, 0)].into(),
+        double_signers: [(4, 0)].into(),
         ..bft(&[10, 10, 10, 10, 0])
     };
     assert_eq!(
-        pick(&net, &[Effect::Twinned([0].into())], &[0, 1, 2, 3], Pick::FPlusOne).unwrap(),
+        pick(
+            &net,
+            &[Effect::DoubleSigning([0].into())],
+            &[0, 1, 2, 3],
+            Pick::FPlusOne
+        )
+        .unwrap(),
         [1, 2]
     );
 }

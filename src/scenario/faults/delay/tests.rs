@@ -52,7 +52,7 @@ proptest! {
         let name = |node: usize| format!("validator-{node}");
         let latency = |a: usize, b: usize| {
             let on_link = fault.link_impairments().filter(|(links, _)| links.contains(&[], &name(a), &name(b)));
-            let latency = |(_, impairment)| Disruption::Link(LinkSet::OfTargets, impairment).impact().max_delay;
+            let latency = |(_, impairment)| Disruption::Link(LinkSet::OfTargets, impairment).impact().max_delay();
             on_link.map(latency).fold(Ms(0), |sum, latency| sum + latency)
         };
         for (a, b) in pairs() {

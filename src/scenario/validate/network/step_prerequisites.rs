@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`prepare_config_keys`] | before the network's templates | the `config` keys of upgrades, which may add ports |
 //! | [`prepare_for_sent_steps`] | when the nodes are known | the resources that `[prepare]` lists |
-//! | [`prepare_twins`] | when the links are known | twins and their links |
+//! | [`prepare_fault_nodes`] | when the links are known | twins and their links |
 //! | [`prepare_for_step`] | before each step | built-in versions, and metrics for `expect.metric` |
 //! | [`prepare_for_upgrades`] | after the last step | halt heights, and the metrics port of an upgrade |
 //!
@@ -42,7 +42,7 @@ pub(super) fn prepare_config_keys(net: &mut CheckedNetwork, raw: &raw::Scenario)
         .collect();
 }
 
-/// Applies `[prepare]`. [`prepare_twins`] then links its twins.
+/// Applies `[prepare]`. [`prepare_fault_nodes`] then links its twins.
 pub(super) fn prepare_for_sent_steps(net: &mut CheckedNetwork, keys: &raw::Prepare, out: &mut Reporter<'_>) {
     if !net.nodes_known {
         return;
@@ -96,7 +96,7 @@ fn select_capable_nodes(
 }
 
 /// Adds the nodes that the scenario's faults start. Their addresses and links must exist before the first step.
-pub(super) fn prepare_twins(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) {
+pub(super) fn prepare_fault_nodes(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) {
     if !net.nodes_known || !net.plan.network_has(Capability::Supervisor) {
         return;
     }

@@ -1,22 +1,17 @@
-//! Adds twins to the network, and validates the steps that start them, select them or expect their double signs.
+//! Adds twins to the network, and validates the steps that start them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::quorum::effects::net_of;
-use trialnet_model::{Condition, Fault, Node, NodeName, Role, Start, SyncMode, quorum};
+use trialnet_model::{Fault, Node, NodeName, Role, Start, SyncMode, quorum};
 
 use crate::diag::Span;
 use crate::fault_type::FaultStep;
 use crate::raw::{self, At, Selectors};
-use crate::validate::needs::{require_known_keys, require_of_network};
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
-use crate::validate::steps::context::StepContext;
-use crate::validate::steps::select::{Selectable, select, select_in_network};
-use crate::validate::steps::timeline::Timeline;
+use crate::validate::steps::select::{Selectable, select_in_network};
 use trialnet_chain::random::SeededRng;
 
 /// Returns the nodes that `selectors` may select when their step is validated, which also reports any error.
@@ -80,7 +75,7 @@ pub(super) fn link_twins(
     let mut own_peers = BTreeMap::new();
     for (name, selectors) in twin_peers {
         let twin = net.plan.node_index(&name)?;
-        let peers = &select_in_network(net, selectors, Selectable::WITH_TWINS, out)? - &[twin].into();
+        let peers = &select_in_network(net, selectors, Selectable::WITH_FAULT_NODES, out)? - &[twin].into();
         if own_peers
             .insert(twin, peers.clone())
             .is_some_and(|earlier| earlier != peers)
@@ -106,7 +101,7 @@ pub(super) fn link_twins(
     }
     let twins: Vec<_> = net
         .plan
-        .twins()
+        .double_signers()
         .filter(|(twin, _)| !own_peers.contains_key(twin))
         .collect();
     let twin_of = |node| {
@@ -156,7 +151,7 @@ pub(crate) fn check_twin_targets(step: &FaultStep<'_>, fault: &Fault, out: &mut 
     for name in fault.targets.nodes() {
         let (problem, help) = if step.timeline.powers[step.net.plan.node_index(name)?] == 0 {
             ("is not a validator at this step", "select validators in `nodes`")
-        } else if step.timeline.is_twin_active(&Node::twin_name(name)) {
+        } else if step.timeline.may_run_in_fault(&Node::twin_name(name)) {
             ("may still have a twin", "heal the earlier `twin` fault first")
         } else if step
             .net
@@ -174,49 +169,6 @@ pub(crate) fn check_twin_targets(step: &FaultStep<'_>, fault: &Fault, out: &mut 
         return out.reject(code::TWIN, at, format!("`{name}` {problem}"), "invalid target", help);
     }
     Some(())
-}
-
-/// Whether trialnet can read the evidence of double signs from the chain's blocks.
-pub(super) fn reads_evidence(net: &CheckedNetwork) -> bool {
-    let reads_cometbft = (net.plan.network.queries())
-        .is_some_and(|queries| queries.client == Some(BuiltinClient::Cometbft) && queries.block.is_none());
-    reads_cometbft || net.chain.is_some_and(|chain| chain.info().commits_evidence)
-}
-
-/// Validates the condition of an `expect.evidence`.
-pub(crate) fn evidence_condition(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    raw: &At<raw::Evidence>,
-    out: &mut Reporter<'_>,
-) -> Option<Condition> {
-    if !reads_evidence(ctx.net) {
-        let message = "trialnet can read evidence only from CometBFT's blocks";
-        return out.reject_on_chain(&raw.key, message, "use `expect.rpc` or `expect.log` instead");
-    }
-    require_of_network(ctx.net, need::KEYS, "`expect.evidence`", &raw.key, out)?;
-    require_known_keys(ctx.net, &raw.key, out)?;
-    let selectors = raw.against.as_ref()?;
-    let validators = select(ctx, timeline, selectors, Selectable::NODES, out)?;
-    for &index in &validators {
-        let node = &ctx.plan.network.nodes[index];
-        if !ctx.plan.ever_validates(node) {
-            let message = format!("`{}` is not a validator, so it signs nothing", node.name);
-            return out.reject(
-                code::BOUNDS,
-                &selectors.at,
-                message,
-                "not a validator",
-                "select validators",
-            );
-        }
-        if ctx.plan.network.jails {
-            timeline.powers[index] = 0;
-        }
-    }
-    Some(Condition::Evidence {
-        against: ctx.net.names(&validators),
-    })
 }
 
 #[cfg(test)]
@@ -273,7 +225,7 @@ mod tests {
     #[test]
     fn only_validators_are_picked() {
         let rest = "network.groups.f = { role = 'full', count = 8 }\n".to_owned() + &twin("pick = '1'");
-        (0..8).for_each(|seed| assert_eq!(plan(4, seed, &rest).twins().count(), 4));
+        (0..8).for_each(|seed| assert_eq!(plan(4, seed, &rest).double_signers().count(), 4));
     }
 
     #[test]
@@ -300,15 +252,16 @@ mod tests {
                      unsafe_double_sign = true\n[[steps]]\nwait = '1s'";
         for validators in 4..=10 {
             let plan = plan(validators, validators as u64, chaos);
-            assert_eq!(plan.twins().count(), (validators - 1) / 3);
-            let started: Vec<_> = plan.every_fault().flat_map(|fault| fault.twins()).collect();
+            assert_eq!(plan.double_signers().count(), (validators - 1) / 3);
+            let started: Vec<_> = plan.every_fault().flat_map(|fault| fault.started_nodes()).collect();
             assert!(!started.is_empty() && started.iter().all(|twin| plan.node_index(twin).is_some()));
             for (links, _) in plan.every_fault().flat_map(|fault| fault.link_impairments()) {
                 let name = |node: usize| &plan.network.nodes[node].name;
-                assert!(
-                    plan.twins()
-                        .all(|(twin, validator)| links.contains(&[], name(twin), name(validator)))
-                );
+                assert!(plan.double_signers().all(|(twin, validator)| links.contains(
+                    &[],
+                    name(twin),
+                    name(validator)
+                )));
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Validates expectations: the condition, the nodes to check, and the time window.
 
+mod evidence;
 pub(crate) mod finality;
 pub(crate) mod ibc;
 mod load_goals;
@@ -29,7 +30,6 @@ use super::timeline::Timeline;
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Named, OptionalKey as _, WindowKeys};
 use crate::validate::needs::{reject_missing_query, require_known_keys, require_of_network, require_query};
-use crate::validate::network::twins::evidence_condition;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 
@@ -164,7 +164,7 @@ fn validate_condition(
         }
         "evidence" => {
             let raw = expect.evidence.as_ref()?;
-            let condition = evidence_condition(ctx, timeline, raw, out);
+            let condition = evidence::evidence_condition(ctx, timeline, raw, out);
             expect_within(ctx, timeline, condition, &raw.within, out)
         }
         "halt" => expect_halt(ctx, timeline, expect.halt.as_ref()?, out),

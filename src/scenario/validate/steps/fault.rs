@@ -59,17 +59,17 @@ pub(crate) fn validate_fault(
     require_links(step, &fault, out)?;
     check_on_restart(step, &fault, out);
     let impact = fault.impact();
-    if impact.on_kube_nodes {
+    if impact.acts_on_kube_nodes() {
         check_kube_nodes(step, &fault, out);
     }
-    if step.shared.expect_blocked.value() == Some(true) && impact.removes_pods {
+    if step.shared.expect_blocked.value() == Some(true) && impact.removes_pods() {
         return blocked_eviction(step, &fault, out).filter(|_| out.error_count() == known_problems);
     }
-    if impact.removes_pods && !impact.on_kube_nodes {
+    if impact.removes_pods() && !impact.acts_on_kube_nodes() {
         require_schedulable(ctx, timeline, fault.targets.nodes(), out);
     }
     // The pods of a failed cluster node keep their volumes.
-    if impact.removes_pods || impact.one_shot && !impact.on_kube_nodes {
+    if impact.removes_pods() || impact.is_one_shot() && !impact.acts_on_kube_nodes() {
         (fault.wipe, fault.keep) = check_data_loss(step, &fault, out)?;
     }
     parsed.table.check(step, &fault, out);
@@ -112,7 +112,7 @@ fn default_targets(step: &FaultStep<'_>, lowered: &Lowered, out: &mut Reporter<'
         && lowered.disruptions.iter().all(applies_to_services);
 
     let selectable = Selectable {
-        twins: impact.on_links,
+        fault_nodes: impact.acts_on_links(),
         services: on_services,
     };
     let targets = resolve_targets(step, impact, selectable, out)?;
@@ -146,7 +146,7 @@ pub(crate) fn impair_links(
     out: &mut Reporter<'_>,
 ) -> Option<Lowered> {
     let Some(between) = &step.shared.between else {
-        let targets = resolve_targets(step, Impact::default(), Selectable::WITH_TWINS, out)?;
+        let targets = resolve_targets(step, Impact::default(), Selectable::WITH_FAULT_NODES, out)?;
         let reason = "the affected links must be known before the run";
         forbid_leader(step, &targets, code::PICK, reason, out)?;
         let links = step.net.plan.links_of(&step.net.plan.node_indices(targets.nodes()));
@@ -169,13 +169,13 @@ pub(crate) fn impair_links(
     Some(lower?(LinkSet::Pairs(links)))
 }
 
-/// Resolves the nodes at one end of a fault's links. They may be twins, and need not have been started.
+/// Resolves the nodes at one end of a fault's links. They may be a fault's own, and need not have been started.
 pub(crate) fn select_link_ends(
     step: &FaultStep<'_>,
     selectors: &At<Selectors>,
     out: &mut Reporter<'_>,
 ) -> Option<Nodes> {
-    select(step.ctx, step.timeline, selectors, Selectable::WITH_TWINS, out)
+    select(step.ctx, step.timeline, selectors, Selectable::WITH_FAULT_NODES, out)
 }
 
 /// Resolves a `between` key, which has two lists of node selectors, to the links from one list to the other.
@@ -242,7 +242,7 @@ fn check_on_restart(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>)
     let read_only = Disruption::Volume(VolumeCondition::ReadOnly);
     if setting.value == OnRestart::Drop {
         out.require_of_backend(need::CONTAINER, "`on_restart = \"drop\"`", &setting.at);
-    } else if fault.impact().pauses {
+    } else if fault.impact().pauses() {
         let message = format!("`{keyword}` cannot be reapplied to a replacement container");
         let help = "remove `on_restart`, or set it to \"drop\"; to keep a node down, use `kill`";
         out.report(code::ON_RESTART, &setting.at, message, &label, help);
@@ -264,7 +264,7 @@ fn check_kube_nodes(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>)
     // Reverting one fault on a cluster node would also revert the others.
     if let Some(id) = step
         .timeline
-        .active_fault_on(fault.targets.nodes(), |other| other.impact().on_kube_nodes)
+        .active_fault_on(fault.targets.nodes(), |other| other.impact().acts_on_kube_nodes())
     {
         let message = format!("fault `{id}` is already active on the target's cluster node");
         report_kube_nodes(
@@ -308,7 +308,7 @@ fn report_kube_nodes(span: &Span, message: &str, help: &str, out: &mut Reporter<
 /// Returns the action for a step with `expect_blocked = true`. Such a step only attempts the evictions and removes
 /// no pod, so it is not planned as a fault.
 fn blocked_eviction(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) -> Option<Action> {
-    let drain = fault.impact().on_kube_nodes;
+    let drain = fault.impact().acts_on_kube_nodes();
     let code = if drain { code::KUBE_NODES } else { code::KILL };
     let reason = "`expect_blocked` needs nodes that are known before the run";
     forbid_leader(step, &fault.targets, code, reason, out)?;
@@ -344,7 +344,7 @@ fn check_data_loss(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) 
     validators.retain(|node| step.timeline.powers[*node] > 0);
     let voting = step.net.list(&validators);
     let allowed = step.shared.unsafe_double_sign.value() == Some(true);
-    let removed = fault.impact().removes_pods;
+    let removed = fault.impact().removes_pods();
     let kubelet_restarts = !removed && fault.duration == FaultDuration::UntilKubeletRestart;
     let ephemeral = network.persistence.is_lost(removed);
     let can_keep = wipe.is_some() && !allowed && !ephemeral;

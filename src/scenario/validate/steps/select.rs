@@ -22,21 +22,22 @@ use trialnet_chain::random::SeededRng;
 /// The kinds of target that a selector may name besides ordinary nodes.
 #[derive(Clone, Copy)]
 pub(crate) struct Selectable {
-    pub(crate) twins: bool,
+    /// The nodes that only a fault starts.
+    pub(crate) fault_nodes: bool,
     pub(crate) services: bool,
 }
 
 impl Selectable {
     pub(crate) const NODES: Self = Self {
-        twins: false,
+        fault_nodes: false,
         services: false,
     };
-    pub(crate) const WITH_TWINS: Self = Self {
-        twins: true,
+    pub(crate) const WITH_FAULT_NODES: Self = Self {
+        fault_nodes: true,
         services: false,
     };
     pub(super) const WITH_SERVICES: Self = Self {
-        twins: false,
+        fault_nodes: false,
         services: true,
     };
 }
@@ -108,8 +109,8 @@ fn resolve_selectors(
     if !selectable.services {
         forbid_services(net, &selected, &selectors.at, out)?;
     }
-    if !selectable.twins {
-        forbid_twins(net, &selected, &selectors.at, out)?;
+    if !selectable.fault_nodes {
+        forbid_fault_nodes(net, &selected, &selectors.at, out)?;
     }
     let (message, help) = if selectors.is_empty() {
         let help = "omit the key to select all started nodes without an active fault, or write [\"all\"]";
@@ -244,11 +245,11 @@ pub(super) fn resolve_targets(
     let pick = pick.as_ref();
     let mut healthy = step.timeline.healthy_nodes();
     healthy.retain(|node| {
-        !impact.twins
+        !impact.starts_double_signers()
             || step
                 .net
                 .plan
-                .twins()
+                .double_signers()
                 .any(|(_, own)| own == *node && step.timeline.powers[own] > 0)
     });
     let candidates = match nodes {
@@ -371,9 +372,9 @@ pub(super) fn require_started(
     span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    require_running_twins(ctx, timeline, nodes, span, out)?;
+    require_running_fault_nodes(ctx, timeline, nodes, span, out)?;
     let mut late = &(nodes - &timeline.started) - &timeline.services;
-    late.retain(|node| !ctx.plan.is_twin(*node));
+    late.retain(|node| !ctx.plan.is_started_by_fault(*node));
     if late.is_empty() {
         return Some(());
     }
@@ -416,13 +417,13 @@ pub(super) fn require_up(
 
 /// Resolves an exact node name to its index.
 pub(crate) fn resolve_node(net: &CheckedNetwork, name: &At<String>, out: &mut Reporter<'_>) -> Option<usize> {
-    let node = resolve_node_or_twin(net, name, out)?;
-    forbid_twins(net, &[node].into(), &name.at, out)?;
+    let node = resolve_any_node(net, name, out)?;
+    forbid_fault_nodes(net, &[node].into(), &name.at, out)?;
     Some(node)
 }
 
-/// Resolves the exact name of a node or a twin to its index.
-pub(crate) fn resolve_node_or_twin(net: &CheckedNetwork, name: &At<String>, out: &mut Reporter<'_>) -> Option<usize> {
+/// Resolves the exact name of a node to its index, even if only a fault starts that node.
+pub(crate) fn resolve_any_node(net: &CheckedNetwork, name: &At<String>, out: &mut Reporter<'_>) -> Option<usize> {
     if !net.nodes_known {
         return None;
     }
@@ -437,12 +438,12 @@ pub(crate) fn resolve_node_or_twin(net: &CheckedNetwork, name: &At<String>, out:
     found
 }
 
-/// Rejects a selection that has a twin.
-fn forbid_twins(net: &CheckedNetwork, selected: &Nodes, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    let Some(&twin) = selected.iter().find(|node| net.plan.is_twin(**node)) else {
+/// Rejects a selection that has a node that only a fault starts.
+fn forbid_fault_nodes(net: &CheckedNetwork, selected: &Nodes, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    let Some(&node) = selected.iter().find(|node| net.plan.is_started_by_fault(**node)) else {
         return Some(());
     };
-    let message = format!("the twin `{}` cannot be selected here", net.name(twin));
+    let message = format!("the twin `{}` cannot be selected here", net.name(node));
     let help = "link faults and expectations can select a twin; to stop it, heal its `twin` fault";
     out.reject(code::TWIN, span, message, "selects a twin", help)
 }
@@ -459,8 +460,8 @@ fn forbid_services(net: &CheckedNetwork, selected: &Nodes, span: &Span, out: &mu
     out.reject(code::SERVICE, span, message, "selects a service", help)
 }
 
-/// Checks that a fault may be running each twin among `nodes`.
-fn require_running_twins(
+/// Checks that each of `nodes` that only a fault starts may be running.
+fn require_running_fault_nodes(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     nodes: &Nodes,
@@ -469,11 +470,11 @@ fn require_running_twins(
 ) -> Option<()> {
     let stopped = nodes
         .iter()
-        .find(|node| ctx.plan.is_twin(**node) && !timeline.is_twin_active(&ctx.net.name(**node)));
-    let Some(&twin) = stopped.filter(|_| !ctx.may_have_rejected(&["twin"])) else {
+        .find(|node| ctx.plan.is_started_by_fault(**node) && !timeline.may_run_in_fault(&ctx.net.name(**node)));
+    let Some(&node) = stopped.filter(|_| !ctx.may_have_rejected(&["twin"])) else {
         return Some(());
     };
-    let message = format!("`{}` is not running at this step", ctx.net.name(twin));
+    let message = format!("`{}` is not running at this step", ctx.net.name(node));
     let help = "move this step between the `twin` step and its `heal`";
     out.reject(code::TWIN, span, message, "not running", help)
 }

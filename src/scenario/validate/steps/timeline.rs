@@ -54,7 +54,7 @@ impl TrackedFault {
     fn keeps_down(&self) -> bool {
         let impact = self.fault.impact();
         self.expires.is_none()
-            && (impact.keeps_dead || impact.pauses || impact.terminates_processes && impact.blocks_writes)
+            && (impact.keeps_dead() || impact.pauses() || impact.terminates_processes() && impact.blocks_writes())
             && matches!(self.fault.targets, Targets::Nodes(_))
     }
 
@@ -135,7 +135,7 @@ impl Timeline {
     pub(super) fn fault_keeping_down(&self, node: usize, or_paused: bool) -> Option<&TrackedFault> {
         self.faults
             .iter()
-            .filter(|tracked| or_paused || !tracked.fault.impact().pauses)
+            .filter(|tracked| or_paused || !tracked.fault.impact().pauses())
             .find(|tracked| tracked.keeps_down() && tracked.targets.contains(&node))
     }
 
@@ -152,8 +152,9 @@ impl Timeline {
         if ids.is_empty() { "none".into() } else { list(&ids, 6) }
     }
 
-    pub(crate) fn is_twin_active(&self, twin: &String) -> bool {
-        (self.active_faults()).any(|tracked| tracked.fault.twins().contains(twin))
+    /// Returns whether a fault that starts `node` may be active.
+    pub(crate) fn may_run_in_fault(&self, node: &String) -> bool {
+        (self.active_faults()).any(|tracked| tracked.fault.started_nodes().contains(node))
     }
 
     /// Returns the effects on the quorum of possibly active faults and of nodes that have not been started.
@@ -175,13 +176,13 @@ impl Timeline {
     pub(super) fn track_fault(&mut self, net: &CheckedNetwork, step: usize, fault: &Fault, repeat_span: Ms) {
         let (targets, impact): (Nodes, _) = (net.plan.target_indices(fault.targets.nodes()), fault.impact());
         let mut impaired = match cut_off_nodes(&net.plan, fault, &self.powers) {
-            _ if impact.only_degrades() || impact.restarts => Nodes::new(),
+            _ if impact.only_degrades() || impact.restarts() => Nodes::new(),
             Some(cut_off) => &targets & &cut_off,
             None => net
                 .plan
                 .nodes_down_with(&targets.clone().into_iter().collect::<Vec<_>>()),
         };
-        if !impact.restarts {
+        if !impact.restarts() {
             // A node also falls behind if the fault takes away its last route to the quorum.
             let mut model = net_of(&net.plan, net.plan.network.consensus);
             model.powers.clone_from(&self.powers);

@@ -34,12 +34,12 @@ pub(super) fn validate_trigger(
     }
     let within = ctx.timeout_or_default(timeline, &when.within, 0, out)?;
     let selectable = Selectable {
-        twins: false,
+        fault_nodes: false,
         services: matches!(keyword, "log" | "metric"),
     };
     let nodes = match &when.nodes {
         Some(selectors) => select(ctx, timeline, selectors, selectable, out)?,
-        None => ctx.net.nodes_where(|node| !node.is_twin()),
+        None => ctx.net.all_nodes(),
     };
     let nodes = ctx.net.names(&nodes);
     let event = match keyword {

@@ -89,7 +89,7 @@ pub(crate) fn may_misbehave(net: &CheckedNetwork) -> bool {
     misbehaves(&network.config)
         || network.nodes.iter().any(|node| misbehaves(&node.config))
         || (net.plan.upgrades()).any(|(_, upgrade)| misbehaves(&upgrade.settings.config))
-        || (net.plan.faults()).any(|(_, fault)| fault.impact().misbehaves)
+        || (net.plan.faults()).any(|(_, fault)| fault.impact().misbehaves())
 }
 
 fn impossible_version(

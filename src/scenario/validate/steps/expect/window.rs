@@ -30,7 +30,7 @@ pub(super) fn expect_on_nodes(
     // A later step may bring a node back while this expectation is pending.
     let is_pending = ctx.background || window == Some(Window::Never);
     let selectable = Selectable {
-        twins: true,
+        fault_nodes: true,
         services: condition.as_ref().is_none_or(applies_to_services),
     };
     let nodes = match nodes {
