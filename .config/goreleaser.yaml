@@ -38,8 +38,7 @@ archives:
       - fixtures/scenarios
       - CONTRIBUTING.md
       - src/ARCHITECTURE.md
-      - src/chain/builtin/declarative/*.toml
-      - src/chain/builtin/ethereum/pos/definition.toml
+      - src/chains/**/definition.toml
 
 checksum:
   name_template: checksums.txt

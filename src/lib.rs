@@ -137,19 +137,15 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 /// }
 /// ```
 pub mod chain {
-    pub use trialnet_chain::rpc::{
-        AppState, BatchFuture, BlockTxs, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS,
-        Misbehavior, NodeClient, Participants, Peers, Rpc, RpcError, Status, Validator, ValidatorSet,
-    };
-    pub use trialnet_chain::template::PLACEHOLDER;
     pub use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
         ConfigProblem, Configuration, Contracts, EmptyBlocks, GenesisReports, Governance, HOME, Ibc, Jailing,
-        JobOutputs, MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalStatus, Queries,
-        RPC, Registry, Route, RpcFuture, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes,
-        chain_id,
+        JobOutputs, MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalStatus, RPC,
+        Route, SENDERS, StateSync, Transactions, TrustOptions, ValidatorKey, ValidatorVotes, chain_id,
     };
+    pub use trialnet_chains::Registry;
+    pub use trialnet_model::definition::query::Queries;
     pub use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};
     pub use trialnet_model::plan::binary::Download;
@@ -161,4 +157,9 @@ pub mod chain {
     pub use trialnet_model::record::{Header, RpcFailure};
     pub use trialnet_model::series::BuiltinSeries;
     pub use trialnet_model::{KeySecret, KeySeed, Load, Ms, Network, Node, Role, Version};
+    pub use trialnet_rpc::{
+        AppState, BatchFuture, BlockTxs, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS,
+        Misbehavior, NodeClient, Participants, Peers, Rpc, RpcError, RpcFuture, Status, Validator, ValidatorSet,
+    };
+    pub use trialnet_template::PLACEHOLDER;
 }

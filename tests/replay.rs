@@ -121,6 +121,7 @@ fn record(scenario: &Path, recording: &Path) -> Result<(), Failed> {
     let options = Options {
         seed: None,
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let local = trialnet_scenario::load_all(scenario, &options);
     let backend: &[&str] = if local.is_ok() {

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{
     BoxFuture, Deployer, LinkState, Links, NodeOps, Nodes, ProcessOp, Teardown, unsupported,
 };
@@ -23,6 +22,7 @@ use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, Packet
 use trialnet_model::record::process::NodeState;
 use trialnet_model::{BackendKind, Invariant, NodeName};
 use trialnet_report::run_dir::{LOGS, RunDir};
+use trialnet_rpc::endpoint::Endpoint;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -32,6 +32,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let options = trialnet_scenario::Options {
         seed: Some(1),
         backend: BackendKind::Kubernetes,
+        chains: &trialnet_chains::BUILTIN,
     };
     let loaded = trialnet_scenario::load(&file, &options)?;
     let mut plan = loaded.plan.into_first();
@@ -59,7 +60,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let (records, events) = tokio::sync::mpsc::unbounded_channel();
     Box::pin(trialnet_engine::run(Setup {
-        chain: trialnet_chain::chain_by_name(&plan.network.chain),
+        chain: trialnet_chains::chain_by_name(&plan.network.chain),
         plan: plan.into(),
         run: "simulated".to_owned(),
         deployer: Arc::new(backend),

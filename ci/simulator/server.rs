@@ -38,7 +38,7 @@ pub(crate) async fn serve(plan: &Plan) -> io::Result<()> {
         .filter(|node| node.power > 0)
         .filter_map(|node| {
             let key = trialnet_chain::validator_key(
-                trialnet_chain::chain_by_name(&plan.network.chain),
+                trialnet_chains::chain_by_name(&plan.network.chain),
                 plan,
                 &BTreeMap::new(),
                 &node.name,

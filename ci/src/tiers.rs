@@ -79,6 +79,9 @@ pub(crate) fn run_full(profile: &str, arguments: &[&str]) -> Result<(), String> 
             "--config=profile.release.package.trialnet-engine.overflow-checks=true",
             "--config=profile.release.package.trialnet-scenario.overflow-checks=true",
             "--config=profile.release.package.trialnet-chain.overflow-checks=true",
+            "--config=profile.release.package.trialnet-chains.overflow-checks=true",
+            "--config=profile.release.package.trialnet-observer.overflow-checks=true",
+            "--config=profile.release.package.trialnet-rpc.overflow-checks=true",
         ],
         _ => &["--run-ignored=only"],
     };

@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use trialnet_chain::{Registry, observe};
+use trialnet_observer::pod::FindClient;
 
 use crate::binary::AGENT_PATH;
 use crate::data::large_files;
@@ -37,7 +37,7 @@ pub enum Command {
     /// Run the node agent, which injects faults that need privileges on a cluster node.
     NodeAgent(node_agent::AgentArgs),
     /// Poll the nodes from inside the cluster.
-    ObservePod(observe::pod::ObservePodArgs),
+    ObservePod(trialnet_observer::pod::ObservePodArgs),
     /// Forward the ports of a node that runs in another cluster.
     Relay(relay::RelayArgs),
     /// Forward a service's connections to the nodes of a network.
@@ -49,8 +49,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// Runs the subcommand and returns the code to exit with.
-    pub fn run(self) -> ExitCode {
+    /// Runs the subcommand and returns the code to exit with. `find_client` knows the chains of this binary.
+    pub fn run(self, find_client: FindClient) -> ExitCode {
         match self {
             Self::Supervise(args) => supervise::container::run(&args),
             Self::SuperviseInstall(args) => supervise::container::install(&args),
@@ -65,7 +65,7 @@ impl Command {
             Self::Relay(args) => run_until_terminated(relay::serve(&args)),
             Self::Gateway(args) => run_until_terminated(gateway::serve(&args)),
             Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),
-            Self::ObservePod(args) => observe::pod::run(&args, |name| Registry::current().get(name)),
+            Self::ObservePod(args) => trialnet_observer::pod::run(&args, find_client),
             Self::Devnode(args) => match trialnet_devnode::main(args) {
                 Ok(()) => ExitCode::SUCCESS,
                 // The devnode has already logged the error.

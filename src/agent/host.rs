@@ -11,8 +11,8 @@ use nix::libc::{EMFILE, ENFILE};
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 use nix::sys::statvfs::statvfs;
 use tokio::time::{Duration, Instant};
-use trialnet_chain::tasks;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_tasks as tasks;
 
 /// A file system counts as full below this many free bytes, because writes usually fail before the last block is used.
 const MIN_FREE_BYTES: u128 = 1 << 20;

@@ -11,5 +11,7 @@ struct Cli {
 }
 
 fn main() -> std::process::ExitCode {
-    Cli::parse_from(trialnet_agent::command::args()).command.run()
+    let cli = Cli::parse_from(trialnet_agent::command::args());
+    // The agent has the built-in clients, but no chains.
+    cli.command.run(|_, _| None)
 }

@@ -19,12 +19,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::Instant;
-use trialnet_chain::tasks;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput, Exit, format_command};
 use trialnet_model::record::assertions::PATTERNS;
 use trialnet_model::sync::lock;
+use trialnet_tasks as tasks;
 
 pub use self::pod::{JobRequest, JobSpec};
 use crate::RUN_VARIABLE;

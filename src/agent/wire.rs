@@ -26,9 +26,9 @@ use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::codec::{FramedRead, LinesCodec, LinesCodecError};
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_tasks as tasks;
 
 pub use self::client::{Client, REQUEST_REWRITER};
 pub use self::helper::Helper;

@@ -1,7 +1,6 @@
 //! The trait that every chain implements.
 
 pub(crate) mod capabilities;
-pub(crate) mod config;
 pub(crate) mod info;
 pub(crate) mod layout;
 
@@ -9,19 +8,20 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use trialnet_model::definition::Definition;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::{Ms, Network, Node, Plan, Role, Version};
+use trialnet_rpc::{ClientFactory, Connection, NodeClient};
 
 use crate::definition::topology;
-use crate::rpc::{ClientFactory, Connection, NodeClient};
 use crate::tx::workload::Workload;
-use crate::{ChainCapabilities, ChainError, ChainInfo, Configuration, ExternalKeys, Queries};
+use crate::{ChainCapabilities, ChainError, ChainInfo, Configuration, ExternalKeys};
 
 /// The output of the finished setup jobs, by name: `JOB`, or `JOB/NODE` if the job ran for each node.
 pub type JobOutputs = BTreeMap<String, JobOutput>;
 
-/// A chain: how its nodes are configured, started and queried. Add an implementation to the
-/// [`Registry`](crate::Registry) to use it in scenarios.
+/// A chain: how its nodes are configured, started and queried. Add an implementation to the `Registry` to use it in
+/// scenarios.
 pub trait Chain: Send + Sync {
     /// Returns the chain's name and constants.
     fn info(&self) -> &ChainInfo;
@@ -56,7 +56,7 @@ pub trait Chain: Send + Sync {
 
     /// Computes further variables for the templates of the definition's components and files, after its jobs have run.
     /// Equal arguments must give equal values, so derive keys from [`Plan::key_seed`]. If no job was run, as in
-    /// `trialnet render`, each output is [`PLACEHOLDER`](crate::template::PLACEHOLDER).
+    /// `trialnet render`, each output is [`PLACEHOLDER`](trialnet_template::PLACEHOLDER).
     ///
     /// # Errors
     /// If a node's configuration or the genesis cannot be generated.
@@ -113,12 +113,10 @@ impl fmt::Debug for dyn Chain + '_ {
     }
 }
 
-impl ClientFactory {
-    /// Returns the factory that calls [`Chain::client`].
-    #[must_use]
-    pub fn for_chain(chain: &'static dyn Chain, queries: Option<Queries>) -> Self {
-        Self::new(move |connection| chain.client(connection, queries.as_ref()))
-    }
+/// Returns the factory that calls [`Chain::client`].
+#[must_use]
+pub fn client_factory(chain: &'static dyn Chain, queries: Option<Queries>) -> ClientFactory {
+    ClientFactory::new(move |connection| chain.client(connection, queries.as_ref()))
 }
 
 /// The template variables that a chain computes in Rust.
@@ -138,7 +136,7 @@ pub struct ChainVariables {
 /// Each validator that is down can make one consensus round fail. The calculation assumes as many failed rounds as the
 /// network tolerates validators down, but at most five. `max_stall` is twice the duration of these rounds, plus three
 /// block times, plus five seconds for a busy host.
-pub(crate) fn bft_invariants(network: &Network, failed_round_ms: impl Fn(u64) -> u64) -> (Ms, u64) {
+pub fn bft_invariants(network: &Network, failed_round_ms: impl Fn(u64) -> u64) -> (Ms, u64) {
     let validators = network
         .nodes
         .iter()

@@ -1,18 +1,18 @@
 //! Renders the [`Definition`] of any chain into node specs and setup jobs.
 
-pub(crate) mod accounts;
+pub mod accounts;
 pub mod conversion;
 pub mod differing;
-pub(crate) mod genesis;
+pub mod genesis;
 pub mod host_files;
 mod jobs;
 pub(crate) mod overrides;
-pub(crate) mod path;
+pub mod path;
 mod program;
-pub(crate) mod render;
-pub(crate) mod rlpx;
+pub mod render;
+pub mod rlpx;
 pub mod service;
-pub(crate) mod topology;
+pub mod topology;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,12 +21,13 @@ use serde_json::json;
 use trialnet_model::definition::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::definition::{self, Definition, FileSource, Handshake};
 use trialnet_model::{Network, Node, Plan, Resources, Start};
+use trialnet_template::{OMIT, PLACEHOLDER, TemplateError, Variables};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
 use self::program::resolve_component;
 pub(crate) use self::program::service_program;
 use crate::definition::service::render_initial;
-use crate::template::{NetworkVariables, OMIT, PLACEHOLDER, TemplateError, Variables};
+use crate::variables::NetworkVariables;
 use crate::{Chain, ChainError, ExternalKeys, HOME, Handshakes, JobOutputs, NodeLayout, ValidatorKey};
 
 /// The output of [`render_network`]: everything that is needed to start and probe the nodes.
@@ -69,7 +70,7 @@ pub fn render_network(
     let definition = chain.definition(&plan.network);
     let described = NetworkVariables::new(chain, plan, addresses, outputs);
     if let Some((name, error)) = described.invalid_vars.first_key_value() {
-        return Err(error.of(&format!("vars.{name}")));
+        return Err(ChainError::of_template(&format!("vars.{name}"), error));
     }
     let computed = chain.variables(plan, addresses, outputs)?;
     let described = described.with_computed(&computed);
@@ -94,7 +95,8 @@ pub fn render_network(
             component.ports.retain(|port| reserved.ports.contains_key(port));
         }
         for settings in plan.network.overrides.settings_of(node) {
-            overrides::apply_settings(&mut spec, settings, &variables).map_err(|error| error.of(&node.name))?;
+            overrides::apply_settings(&mut spec, settings, &variables)
+                .map_err(|error| ChainError::of_template(&node.name, &error))?;
         }
         if let Some(path) = definition.genesis.as_ref().filter(|_| has_run) {
             overrides::apply_genesis(&mut spec, path, plan, &variables)?;
@@ -108,7 +110,9 @@ pub fn render_network(
         }
         rendered.nodes.push(spec);
         if let Some(template) = &definition.validator_id {
-            let public = variables.render(template).map_err(|error| error.of(&node.name))?;
+            let public = variables
+                .render(template)
+                .map_err(|error| ChainError::of_template(&node.name, &error))?;
             let address = public.to_uppercase();
             (rendered.keys).insert(node.name.clone(), ValidatorKey { public, address });
         }
@@ -149,7 +153,7 @@ fn render_node(
     variables: &Variables,
     outputs: &JobOutputs,
 ) -> Result<NodeSpec, ChainError> {
-    let failed = |error: TemplateError| error.of(&node.name);
+    let failed = |error: TemplateError| ChainError::of_template(&node.name, &error);
     let mut components = Vec::new();
     for component in &definition.components {
         let (component, program) = resolve_component(chain, plan, node, component, None)?;
@@ -232,10 +236,7 @@ const SECRET_NAMES: [&str; 5] = ["key", "secret", "jwt", "mnemonic", "password"]
 /// Returns the files with these paths in the home directory. A file is secret if it is copied from the host, if its
 /// template is a private file or mentions `private`, or if its path suggests a secret. It is left out if its template
 /// renders as `omit`.
-pub(crate) fn render_files(
-    sources: &BTreeMap<String, FileSource>,
-    variables: &Variables,
-) -> Result<Vec<File>, TemplateError> {
+pub fn render_files(sources: &BTreeMap<String, FileSource>, variables: &Variables) -> Result<Vec<File>, TemplateError> {
     let mut files = Vec::new();
     for (path, source) in sources {
         match source {
@@ -256,6 +257,3 @@ pub(crate) fn render_files(
     }
     Ok(files)
 }
-
-#[cfg(test)]
-mod tests;

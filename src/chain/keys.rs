@@ -2,8 +2,7 @@
 //!
 //! This file has the ed25519 keys, in the formats that CometBFT and the devnode share.
 
-pub(crate) mod bech32;
-pub(crate) mod secp256k1;
+pub mod secp256k1;
 
 use std::collections::BTreeMap;
 
@@ -27,7 +26,7 @@ pub struct ValidatorKey {
 pub type ExternalKeys = BTreeMap<NodeName, ValidatorKey>;
 
 /// Derives a node's ed25519 consensus key from the seed.
-pub(super) fn ed25519(seed: KeySeed, node: &str) -> ValidatorKey {
+pub fn ed25519(seed: KeySeed, node: &str) -> ValidatorKey {
     Key::derive(seed, Purpose::Validator, node).validator()
 }
 
@@ -48,7 +47,7 @@ impl ValidatorKey {
 
 /// The purpose of a key. A node has one key for each purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// The consensus key, which signs votes and blocks.
     Validator,
     /// The P2P key, which identifies the node to its peers.
@@ -70,32 +69,32 @@ pub(crate) fn secret(seed: KeySeed, purpose: Purpose, name: &str) -> [u8; 32] {
 
 /// An ed25519 key pair for a node's consensus key or P2P identity.
 #[derive(Debug)]
-pub(crate) struct Key(SigningKey);
+pub struct Key(SigningKey);
 
 impl Key {
     /// Derives a node's key from the key seed.
-    pub(crate) fn derive(seed: KeySeed, purpose: Purpose, node: &str) -> Self {
+    pub fn derive(seed: KeySeed, purpose: Purpose, node: &str) -> Self {
         Self(SigningKey::from(secret(seed, purpose, node)))
     }
 
     /// Returns the ed25519 seed, which RFC 8032 calls the private key, in base64.
-    pub(crate) fn seed_base64(&self) -> String {
+    pub fn seed_base64(&self) -> String {
         BASE64.encode(self.0.to_bytes())
     }
 
     /// Returns the private key in CometBFT's format: the seed and the public key (64 bytes), in base64.
-    pub(crate) fn private_base64(&self) -> String {
+    pub fn private_base64(&self) -> String {
         BASE64.encode([self.0.to_bytes(), self.0.verification_key().to_bytes()].concat())
     }
 
     /// Returns the first 20 bytes of the public key's SHA-256, in lower-case hex. This is the validator address for a
     /// consensus key, and the node ID for a P2P key.
-    pub(crate) fn id(&self) -> String {
+    pub fn id(&self) -> String {
         self.validator().address.to_lowercase()
     }
 
     /// Returns the public key and its address.
-    pub(crate) fn validator(&self) -> ValidatorKey {
+    pub fn validator(&self) -> ValidatorKey {
         ValidatorKey::from_bytes(self.0.verification_key().to_bytes())
     }
 }

@@ -10,9 +10,7 @@ use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::{Action, Call, Load, Plan, Step, Tx, TxBody};
 
 use self::membership::power_tx;
-use super::rpc::Rpc;
-use super::{Chain, ChainError, ExternalKeys, Transactions};
-use crate::rpc::BatchFuture;
+use crate::{Chain, ChainError, ExternalKeys};
 
 /// Encodes a `tx` step. `version` is the version of the receiving node.
 ///
@@ -70,20 +68,6 @@ pub fn parse_messages(rendered: Value) -> Result<Vec<Value>, String> {
     Ok(list)
 }
 
-/// The transactions of CometBFT's kvstore applications and the devnode, which are plain text.
-pub(crate) struct Kvstore;
-
-impl Transactions for Kvstore {
-    fn text_tx(&self, _plan: &Plan, _id: &str, text: &str) -> Vec<u8> {
-        text.as_bytes().to_vec()
-    }
-
-    fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
-        let txs: Vec<_> = numbers.iter().map(|n| load_tx(plan, &load.id, *n, load.size)).collect();
-        Box::pin(async move { rpc.send_txs(&txs).await })
-    }
-}
-
 /// The number of concurrent senders of a `load` step. Each sends one request at a time, always to the same node.
 pub const SENDERS: u64 = 64;
 
@@ -95,7 +79,7 @@ pub fn sender(load: &Load, n: u64) -> String {
 
 /// Returns the names from which the funded accounts are derived: the senders of the `tx` and `load` steps in the
 /// scenario's file, and then the spare accounts for steps that are sent during the run.
-pub(crate) fn senders(plan: &Plan) -> Vec<String> {
+pub fn senders(plan: &Plan) -> Vec<String> {
     let plan = plan.genesis_plan();
     let planned = plan.steps.iter().filter(|step| !plan.is_sent(step.index));
     let spare = (0..plan.network.preparation.senders).map(spare_name);
@@ -140,7 +124,7 @@ fn spare_name(number: usize) -> String {
 
 /// Returns the name from which the account of `sender` is derived. The genesis precedes a sent step, so its senders use
 /// spare accounts.
-pub(crate) fn funded_name(plan: &Plan, sender: &str) -> String {
+pub fn funded_name(plan: &Plan, sender: &str) -> String {
     let spare = late_senders(plan).iter().position(|name| name == sender);
     // The runs whose state this one continues have used the first ones.
     let used = plan
@@ -177,96 +161,4 @@ pub fn load_tx(plan: &Plan, load: &str, n: u64, size: usize) -> Vec<u8> {
         text.resize(size, b'x');
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use trialnet_model::TxBody;
-
-    use super::*;
-    use crate::sample::{plan, set_tx_steps};
-    use crate::validator_key;
-
-    fn power(id: &str, power: u64) -> Tx {
-        Tx {
-            id: id.into(),
-            body: TxBody::Power {
-                validator: "validator-1".into(),
-                power,
-            },
-            node: "validator-0".into(),
-        }
-    }
-
-    fn text(plan: &Plan, tx: &Tx, version: &str) -> String {
-        String::from_utf8(
-            tx_bytes(
-                crate::chain_by_name(&plan.network.chain),
-                plan,
-                &ExternalKeys::new(),
-                tx,
-                version,
-            )
-            .unwrap(),
-        )
-        .unwrap()
-    }
-
-    #[test]
-    fn power_change_uses_format_of_receiving_version() {
-        let plan = plan("cometbft", 4, 0);
-        let key = validator_key(
-            crate::chain_by_name(&plan.network.chain),
-            &plan,
-            &ExternalKeys::new(),
-            "validator-1",
-        )
-        .unwrap()
-        .public;
-        assert_eq!(text(&plan, &power("a", 5), "0.38.17"), format!("val=ed25519!{key}!5"));
-        assert_eq!(text(&plan, &power("a", 5), "0.37.18"), format!("val:{key}!5"));
-        let mut unknown = power("a", 5);
-        unknown.body = TxBody::Power {
-            validator: "unknown".into(),
-            power: 5,
-        };
-        assert!(
-            tx_bytes(
-                crate::chain_by_name(&plan.network.chain),
-                &plan,
-                &ExternalKeys::new(),
-                &unknown,
-                "0.38.17"
-            )
-            .is_err()
-        );
-    }
-
-    #[test]
-    fn repeated_power_change_has_different_bytes() {
-        let mut plan = plan("devnode", 4, 0);
-        set_tx_steps(&mut plan, &[power("a", 0), power("b", 7), power("c", 0)]);
-        // This must also hold for steps without IDs.
-        plan.steps.iter_mut().for_each(|step| step.id = None);
-        assert!(text(&plan, &power("a", 0), "1").ends_with("!0"));
-        assert!(text(&plan, &power("b", 7), "1").ends_with("!7"));
-        assert!(text(&plan, &power("c", 0), "1").ends_with("!00"));
-    }
-
-    #[test]
-    fn load_tx_is_unique_and_has_requested_size() {
-        let mut first = plan("devnode", 1, 0);
-        first.seed = 7;
-        let mut second = first.clone();
-        second.network.data.earlier_runs = 1;
-        assert_ne!(load_tx(&first, "a", 1, 0), load_tx(&second, "a", 1, 0));
-        let tx = load_tx(&first, "step-3", 1, 100);
-        assert_eq!(tx.len(), 100);
-        assert_eq!(tx.iter().filter(|byte| **byte == b'=').count(), 1);
-        assert!(!tx.contains(&b':'));
-        assert_ne!(tx, load_tx(&first, "step-3", 2, 100));
-        assert_ne!(tx, load_tx(&first, "step-4", 1, 100));
-        assert_ne!(load_tx(&first, "a=:b", 1, 0), load_tx(&first, "a=:b", 11, 0));
-        assert!(load_tx(&first, "a=:b", 1, 0).ends_with(b"=v"));
-    }
 }

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
-use trialnet_chain::saved_state::StateDir;
 use trialnet_engine::backend::Deployer;
 use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
@@ -19,6 +18,7 @@ use trialnet_model::{
     Action, BackendKind, Capability, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction,
     Removal, ScenarioPlan, Start, quorum,
 };
+use trialnet_state::StateDir;
 
 use crate::run::{RunOptions, lease};
 
@@ -40,7 +40,7 @@ pub(crate) fn create_deployer(
             let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
             local.scenario = plan.title();
             local.fuse_nodes = plan.fuse_nodes();
-            local.unconfined_components = trialnet_chain::unconfined_components(&plan.network);
+            local.unconfined_components = trialnet_chains::unconfined_components(&plan.network);
             if let Some(homes) = plan.network.data.state_dir.as_deref().map(StateDir::homes) {
                 let with_home = |name: &NodeName| (name.clone(), homes.join(name));
                 local.lasting_homes = plan.lasting_names().map(with_home).collect();
@@ -72,6 +72,7 @@ pub(crate) const fn describe_mechanism(backend: BackendKind, mechanism: Mechanis
 pub(crate) fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, options: &RunOptions) -> KubernetesOptions {
     let (voting, min_available) = min_available(plan).unzip();
     KubernetesOptions {
+        has_own_chains: trialnet_chains::Registry::current().has_own_chains(),
         exe: options.exe.clone(),
         run_dir: run_dir.to_owned(),
         run_id: run_id.to_owned(),
@@ -158,7 +159,7 @@ pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_scenario::sample::plan;
+    use trialnet_samples::plan;
 
     use super::*;
 

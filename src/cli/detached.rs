@@ -16,7 +16,6 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::process::process_table::ProcessId;
-use trialnet_chain::tasks;
 use trialnet_engine::Cancel;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
 use trialnet_model::plan::secrets::{self, Secrets};
@@ -25,6 +24,7 @@ use trialnet_model::{Ms, ScenarioPlan};
 use trialnet_report::run_dir::RunDirError;
 use trialnet_scenario::script::to_session;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
+use trialnet_tasks as tasks;
 
 use crate::control::api::{ControlError, Stage};
 use crate::control::{LiveRun, RunHandle};
@@ -231,6 +231,7 @@ async fn run_order(order: Order, messages: &mpsc::UnboundedSender<Message>) -> R
         plan,
         text,
         warnings: Diagnostics::default(),
+        chains: trialnet_chains::Registry::current(),
     };
     let launch = Launch::prepare(loaded, options, detachment.mode)?;
     let live = Arc::clone(&launch.live);

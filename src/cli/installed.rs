@@ -4,7 +4,8 @@
 //! sessions, repetitions and the copy in the run directory keep it.
 
 use trialnet_agent::binary::{find_binary, find_program, read_version};
-use trialnet_chain::{Chain, chain_by_name};
+use trialnet_chain::Chain;
+use trialnet_chains::chain_by_name;
 use trialnet_model::{Capability, Plan};
 use trialnet_scenario::document::{Document, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, load_all_text};

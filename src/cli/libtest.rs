@@ -134,7 +134,7 @@ fn has_cluster() -> bool {
 
 /// Returns a binary that the plan uses and that is neither installed on this host nor downloaded by the run.
 fn missing_binary(plan: &Plan) -> Option<String> {
-    let versions = trialnet_chain::chain_by_name(&plan.network.chain).plan_programs(plan);
+    let versions = trialnet_chains::chain_by_name(&plan.network.chain).plan_programs(plan);
     let mut programs = versions.into_iter().flat_map(|(_, programs)| programs).flatten();
     programs.find_map(|(_, program)| match program {
         Program::Chain {

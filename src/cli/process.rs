@@ -13,10 +13,14 @@ use tokio::signal::unix::{Signal as Signals, SignalKind, signal};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
+use trialnet_chain::client_factory;
+use trialnet_chains::Registry;
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::reaper::ReaperArgs;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::env;
 use trialnet_report::ui::{Color, Ui};
+use trialnet_rpc::ClientFactory;
 
 use crate::commands::Cli;
 use crate::error::CommandError;
@@ -52,12 +56,16 @@ pub fn run_subcommand() -> Option<ExitCode> {
             .into()
         }
         Ok(Internal::Reaper(args)) => trialnet_kubernetes::reaper::run(&args),
-        Ok(Internal::Pod(command)) => command.run(),
+        Ok(Internal::Pod(command)) => command.run(find_client),
         Err(error) => {
             Ui::new(Color::Never).err(&error.to_string());
             exit::USAGE.into()
         }
     })
+}
+
+fn find_client(chain: &str, queries: Option<Queries>) -> Option<ClientFactory> {
+    Some(client_factory(Registry::current().get(chain)?, queries))
 }
 
 /// Parses `args` as one of the hidden subcommands that start helper processes; `None` if `args` is meant for the CLI or

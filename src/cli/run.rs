@@ -8,7 +8,6 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use trialnet_agent::{host, registry};
-use trialnet_chain::saved_state::Manifest;
 use trialnet_engine::backend::Deployer;
 use trialnet_engine::{Cancel, Control, ControlOptions, Keep, Setup};
 use trialnet_kubernetes::CreatedCluster;
@@ -22,6 +21,7 @@ use trialnet_model::verdict::{Class, Finding, Report};
 use trialnet_model::{BackendKind, KeySecret, Ms, Plan, ScenarioPlan, env};
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
+use trialnet_state::Manifest;
 
 use crate::backend::create_deployer;
 use crate::control::api::RunInfo;
@@ -125,7 +125,7 @@ pub(crate) fn apply_host_settings(
 pub(crate) async fn download_binaries(plans: &[Plan], cancel: &Cancel) -> Option<Result<(), InfraError>> {
     let downloads = async {
         for plan in plans {
-            let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+            let chain = trialnet_chains::chain_by_name(&plan.network.chain);
             Box::pin(trialnet_engine::download::download_binaries(plan, chain)).await?;
         }
         Ok(())
@@ -135,7 +135,11 @@ pub(crate) async fn download_binaries(plans: &[Plan], cancel: &Cancel) -> Option
 
 /// Returns the options for validating scenarios against a backend.
 pub(crate) fn options(backend: BackendKind, seed: Option<u64>) -> trialnet_scenario::Options {
-    trialnet_scenario::Options { seed, backend }
+    trialnet_scenario::Options {
+        seed,
+        backend,
+        chains: trialnet_chains::Registry::current(),
+    }
 }
 
 /// Runs a scenario on the backend for which it was loaded. Each event is first stored in the run directory, and then
@@ -307,7 +311,7 @@ impl Launch {
         let mut setups = Vec::new();
         for ((network, plan), sink) in networks.into_iter().zip(plan.networks()).zip(&mut sinks) {
             setups.push(Setup {
-                chain: trialnet_chain::chain_by_name(&plan.network.chain),
+                chain: trialnet_chains::chain_by_name(&plan.network.chain),
                 plan: Arc::new(plan.clone()),
                 run: network.run_id,
                 deployer: network.deployer,

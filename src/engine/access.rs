@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use trialnet_chain::rpc::endpoint::{Endpoint, NodeAccess};
-use trialnet_chain::template::Variables;
 use trialnet_model::NodeName;
 use trialnet_model::error::with_causes;
 use trialnet_model::plan::command::{Exec, ExecOutput};
+use trialnet_rpc::endpoint::{Endpoint, NodeAccess};
+use trialnet_template::Variables;
 
 use crate::backend::Nodes;
 use crate::dispatcher::EngineHandle;

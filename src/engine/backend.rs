@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use futures::future::BoxFuture;
-use trialnet_chain::rpc::endpoint::{Dialer, Endpoint};
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
@@ -28,6 +27,7 @@ use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, StopLimits, Stress};
+use trialnet_rpc::endpoint::{Dialer, Endpoint};
 
 /// Creates and removes nodes. The engine calls the methods in the order in which they are listed. Only `reserve`,
 /// `run_job`, `apply` and `destroy` are required.

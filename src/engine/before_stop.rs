@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use tokio::time::{sleep, timeout};
-use trialnet_chain::observe::history::Auditor;
-use trialnet_chain::tasks::join_all;
 use trialnet_model::record::Record;
 use trialnet_model::{Ms, NodeName, Step};
+use trialnet_observer::history::Auditor;
+use trialnet_tasks::join_all;
 
 use crate::follow::results::record_sampled_results;
 use crate::network::Network;

@@ -9,14 +9,14 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use trialnet_chain::SENDERS;
-use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::tasks::join_all;
 use trialnet_judge::Judge;
 use trialnet_model::Ms;
 use trialnet_model::error::Context as _;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::{Load, NodeName, Plan, Start};
+use trialnet_rpc::{Rpc, RpcError};
+use trialnet_tasks::join_all;
 
 use crate::network::Network;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
-use trialnet_chain::observe::find_frequent_error;
-use trialnet_chain::observe::history::Auditor;
-use trialnet_chain::tasks::join_all;
 use trialnet_judge::Judge;
 use trialnet_model::record::{AuditRequest, Phase, Record};
 use trialnet_model::{Ms, NodeName, StopLimits};
+use trialnet_observer::find_frequent_error;
+use trialnet_observer::history::Auditor;
+use trialnet_tasks::join_all;
 
 use crate::follow::debts::record_uncommitted;
 use crate::follow::recheck::recheck_commits;

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 
 use tokio::time::timeout;
 use trialnet_chain::definition::conversion::start_with_conversion;
-use trialnet_chain::rpc::{Client, ClientFactory, Rpc};
-use trialnet_chain::tasks::try_join_all;
-use trialnet_chain::template::{NetworkVariables, Variables};
+use trialnet_chain::variables::NetworkVariables;
 use trialnet_chain::{Chain, RPC};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::data::Conversion;
 use trialnet_model::{Ms, Plan};
+use trialnet_rpc::{Client, Rpc};
+use trialnet_tasks::try_join_all;
+use trialnet_template::Variables;
 
 use crate::access;
 use crate::backend::{NodeOps, ProcessOp};
@@ -76,7 +77,7 @@ impl<'a> Converter<'a> {
         let (node, limit) = (&self.conversion.node, self.plan.timeouts.start);
         let base = ops.nodes.endpoint(node, RPC)?;
         let endpoint = access::endpoint(&ops.nodes, engine, node, base, self.variables.clone());
-        let factory = ClientFactory::for_chain(self.chain, self.plan.network.queries().cloned());
+        let factory = trialnet_chain::client_factory(self.chain, self.plan.network.queries().cloned());
         let rpc = Client::default().node(endpoint, factory, RPC_TIMEOUT);
 
         self.wait_for_blocks(&rpc).await?;

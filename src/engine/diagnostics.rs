@@ -10,13 +10,14 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use trialnet_chain::Chain;
-use trialnet_chain::rpc::{Connection, MAX_BODY, Rpc};
-use trialnet_chain::tasks::join_all;
-use trialnet_chain::template::{NetworkVariables, Variables};
+use trialnet_chain::variables::NetworkVariables;
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Query;
 use trialnet_model::plan::secrets::write_masked;
 use trialnet_model::{Ms, NodeName, Plan};
+use trialnet_rpc::{Connection, MAX_BODY, Rpc};
+use trialnet_tasks::join_all;
+use trialnet_template::Variables;
 
 use crate::prepare::RenderInputs;
 
@@ -108,11 +109,12 @@ mod tests {
     use std::sync::Arc;
 
     use futures::future::BoxFuture;
-    use trialnet_chain::rpc::Client;
-    use trialnet_chain::rpc::endpoint::{Endpoint, NodeAccess};
-    use trialnet_chain::{BuiltinClient, RPC, chain_by_name};
-    use trialnet_model::definition::query::{Operation, Request};
+    use trialnet_chain::RPC;
+    use trialnet_chains::chain_by_name;
+    use trialnet_model::definition::query::{BuiltinClient, Operation, Request};
     use trialnet_model::plan::command::{CommandLine, Exec, ExecOutput, Exit};
+    use trialnet_rpc::Client;
+    use trialnet_rpc::endpoint::{Endpoint, NodeAccess};
 
     use super::*;
 
@@ -152,7 +154,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn every_request_leaves_its_result_or_its_error() {
-        let mut plan = trialnet_scenario::sample::plan("devnode", 2, 0);
+        let mut plan = trialnet_samples::plan("devnode", 2, 0);
         for (name, request, pointer) in [
             ("text", echo("stack of {{ node.name }}"), ""),
             ("json", echo(r#"{"result": {"round": 3} }"#), "/result"),

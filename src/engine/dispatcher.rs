@@ -5,14 +5,14 @@ mod backlog;
 use futures::FutureExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::observe::clock::Clock;
-use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_judge::Judge;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::evidence::{Evidence, describe};
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, StepState, TimedRecord};
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Ms, NodeName, Plan};
+use trialnet_observer::clock::Clock;
+use trialnet_observer::stream::StreamEvent;
 
 use self::backlog::{Backlog, Input, State};
 
@@ -313,7 +313,7 @@ mod tests {
     /// Simulates a record that another thread sends between the polls of the two channels.
     #[test]
     fn earlier_records_are_processed_before_a_query_or_shutdown() {
-        let plan = std::sync::Arc::new(trialnet_scenario::sample::plan("devnode", 4, 0));
+        let plan = std::sync::Arc::new(trialnet_samples::plan("devnode", 4, 0));
         let mut received = 0;
         let mut sink = |event| received += usize::from(matches!(event, Event::Record(_)));
         let mut dispatcher = Dispatcher::new(&plan, Clock::start(), &mut sink, CancellationToken::new());

@@ -6,7 +6,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use crate::publish::Listeners;
 use futures::FutureExt as _;
 use futures::future::try_join;
 use tokio::sync::mpsc;
@@ -14,11 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::observe::clock::Clock;
-use trialnet_chain::observe::stream;
-use trialnet_chain::rpc::endpoint::Dialer;
-use trialnet_chain::tasks;
-use trialnet_chain::{Chain, observe};
+use trialnet_chain::Chain;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -27,6 +22,11 @@ use trialnet_model::record::{Phase, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{Ms, Plan, StopLimits};
+use trialnet_observer::clock::Clock;
+use trialnet_observer::stream;
+use trialnet_rpc::endpoint::Dialer;
+use trialnet_state::Session;
+use trialnet_tasks as tasks;
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
 use crate::blocks::{mine_first_block, no_blocks, start_block_requests, warm_up};
@@ -44,12 +44,12 @@ use crate::inputs::{make_nodes_differ, record_disputed_block};
 use crate::logs::READ_TIMEOUT;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
+use crate::publish::Listeners;
 use crate::saved_state;
 use crate::state_dir::{StateKeeper, read_versions, stop_network};
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
 use crate::stopping::record_earlier_kills;
 use crate::{Cancel, Control, Inspector, Keep, diagnostics, usage};
-use trialnet_chain::saved_state::Session;
 
 /// The time between SIGTERM and SIGKILL during teardown.
 const TEARDOWN_GRACE: Ms = Ms::secs(2);
@@ -262,7 +262,7 @@ impl RunDriver {
             .plan
             .network
             .queries()
-            .is_none_or(trialnet_chain::Queries::can_find_tx)
+            .is_none_or(trialnet_model::definition::query::Queries::can_find_tx)
         {
             // The transaction of the last step may still fail in its block.
             let txs = Arc::clone(&network.txs);
@@ -492,7 +492,7 @@ impl RunDriver {
                 &network.prepared.rendered.keys,
                 network.targets.clone(),
             );
-            observe::observe(config, self.clock, engine.samples.clone(), over.clone());
+            trialnet_observer::observe(config, self.clock, engine.samples.clone(), over.clone());
         }
         network.spawn(renew_leases(Arc::clone(&network.ops.nodes), engine.clone()));
         Ok(Arc::clone(self.network.get_or_init(|| Arc::new(network))))

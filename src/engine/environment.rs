@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use trialnet_chain::chain_id;
-use trialnet_chain::template::Variables;
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::plan::command::{ExecOutput, Place, Run};
 use trialnet_model::record::RpcFailure;
+use trialnet_template::Variables;
 
 use crate::coordinator::{Coordinator, PublishedNetwork};
 use crate::network::Network;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
-use trialnet_chain::rpc::{Rpc, RpcError};
 use trialnet_chain::{Ibc, Route};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::ibc::{ChannelEscrow, Transfer};
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::{Condition, Expect, Invariant, Ms, NodeName};
+use trialnet_rpc::{Rpc, RpcError};
 
 use crate::environment::Environment;
 use crate::network::Network;

@@ -1,13 +1,13 @@
 //! Sends the `init` requests of a chain definition, which set the running nodes up.
 
 use tokio::time::sleep;
-use trialnet_chain::rpc::Rpc;
-use trialnet_chain::tasks::join_all;
-use trialnet_chain::template::Variables;
 use trialnet_model::definition::query::{InitRequest, Request};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::{Ms, Node, Start};
+use trialnet_rpc::Rpc;
+use trialnet_tasks::join_all;
+use trialnet_template::Variables;
 
 use crate::network::{Network, RPC_TIMEOUT};
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use itertools::Itertools as _;
 use tokio::time::timeout;
-use trialnet_chain::tasks::join_all;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{ExecutionState, NodeState};
 use trialnet_model::{Ms, NodeName, Plan};
+use trialnet_tasks::join_all;
 
 use crate::environment::Environment;
 use crate::faults::FaultSnapshot;

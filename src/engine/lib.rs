@@ -46,11 +46,12 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Chain;
-use trialnet_chain::observe::clock::Clock;
-use trialnet_chain::tasks::{self, join_all};
 use trialnet_model::record::{Event, Record};
 use trialnet_model::verdict::Report;
 use trialnet_model::{Ms, Plan, STORED_FORMAT};
+use trialnet_observer::clock::Clock;
+use trialnet_tasks as tasks;
+use trialnet_tasks::join_all;
 
 use crate::backend::Deployer;
 pub use crate::control::{AcceptedStep, Control, ControlOptions};

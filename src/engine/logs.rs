@@ -9,9 +9,6 @@ use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::Chain;
-use trialnet_chain::observe::clock::Clock;
-use trialnet_chain::observe::logs::{Gaps, Reader, Source};
-use trialnet_chain::tasks::join_all;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::plan::command::ExecOutput;
 use trialnet_model::plan::secrets::{self, Secrets};
@@ -19,6 +16,9 @@ use trialnet_model::record::Record;
 use trialnet_model::record::assertions;
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Step, Window};
+use trialnet_observer::clock::Clock;
+use trialnet_observer::logs::{Gaps, Reader, Source};
+use trialnet_tasks::join_all;
 
 use crate::backend::Nodes;
 use crate::dispatcher::EngineHandle;

@@ -5,11 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::observe::Target;
-use trialnet_chain::observe::clock::Clock;
-use trialnet_chain::rpc::{Client, ClientFactory, Connection, Rpc};
-use trialnet_chain::tasks;
-use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
+use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
 use trialnet_chain::{Chain, RPC};
 use trialnet_judge::StepOutcome;
 use trialnet_model::definition::spec::Addresses;
@@ -17,6 +13,11 @@ use trialnet_model::error::InfraError;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::{Record, StepState};
 use trialnet_model::{Ms, NodeName, Plan, Start};
+use trialnet_observer::Target;
+use trialnet_observer::clock::Clock;
+use trialnet_rpc::{Client, Connection, Rpc};
+use trialnet_tasks as tasks;
+use trialnet_template::Variables;
 
 use crate::access;
 use crate::backend::NodeOps;
@@ -61,7 +62,7 @@ impl Network {
         over: CancellationToken,
     ) -> Result<Self, InfraError> {
         let http = Client::default();
-        let factory = ClientFactory::for_chain(chain, plan.network.queries().cloned());
+        let factory = trialnet_chain::client_factory(chain, plan.network.queries().cloned());
         let (mut rpc, mut targets) = (BTreeMap::new(), Vec::new());
         let inputs = prepared.inputs.as_ref();
         let plan = inputs.map_or_else(|| Arc::clone(&plan), |inputs| inputs.complete_plan(&plan).into());

@@ -3,13 +3,14 @@
 use std::sync::Mutex;
 
 use itertools::Itertools as _;
-use trialnet_chain::template::{NetworkVariables, RenderedGroup, Variables};
+use trialnet_chain::variables::{NetworkVariables, RenderedGroup};
 use trialnet_chain::{Chain, JobOutputs};
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::kubernetes::objects::{Change, GroupState};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Plan, Step};
+use trialnet_template::Variables;
 
 use crate::backend::{Deployer, Namespace, unsupported};
 

@@ -9,13 +9,10 @@ use std::sync::{Arc, Mutex};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use trialnet_chain::definition::differing::draw_settings;
 use trialnet_chain::definition::service::service_layout;
-use trialnet_chain::observe::pod::Settings as ObserverSettings;
-use trialnet_chain::saved_state::{Manifest, hash_copied_genesis};
-use trialnet_chain::tasks::try_join_all;
-use trialnet_chain::template::NetworkVariables;
+use trialnet_chain::variables::NetworkVariables;
 use trialnet_chain::{
-    Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, observe, render_config_templates,
-    render_network, validator_key,
+    Chain, ChainError, ExternalKeys, NodeLayout, RPC, Rendered, next_jobs, render_config_templates, render_network,
+    validator_key,
 };
 use trialnet_model::definition::spec::{Addresses, Component, JobOutput, NodeRequest, NodeSpec, Program};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -27,6 +24,9 @@ use trialnet_model::quorum::effects;
 use trialnet_model::record::Query;
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Capability, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode};
+use trialnet_observer::pod::{ClientSource, Settings as ObserverSettings};
+use trialnet_state::{Manifest, hash_copied_genesis};
+use trialnet_tasks::try_join_all;
 
 use crate::backend::{Deployer, Observer};
 use crate::faults::all_links;
@@ -359,16 +359,26 @@ fn require_same_rest(old: &NodeSpec, new: &NodeSpec, component: &str) -> Result<
     Ok(())
 }
 
+fn describe_client(plan: &Plan, chain: &'static dyn Chain) -> ClientSource {
+    let queries = plan.network.queries().cloned();
+    match trialnet_chain::client_factory(chain, queries.clone()).protocol() {
+        Some(protocol) => ClientSource::Builtin(protocol),
+        None => ClientSource::Chain {
+            name: chain.info().name.to_owned(),
+            queries: queries.map(Box::new),
+        },
+    }
+}
+
 /// Returns the configuration of the in-cluster observer; `None` if the scenario observes the nodes from the host.
-pub fn observer(plan: &Plan, chain: &dyn Chain, rendered: &Rendered) -> Option<Observer> {
+pub fn observer(plan: &Plan, chain: &'static dyn Chain, rendered: &Rendered) -> Option<Observer> {
     if plan.kubernetes.observe != ObserveFrom::Cluster {
         return None;
     }
     let ports = chain.layout(&plan.network).ports.into_iter();
     let settings = ObserverSettings {
-        protocol: observe::pod::PROTOCOL,
-        chain: chain.info().name.to_owned(),
-        queries: plan.network.queries().cloned(),
+        protocol: trialnet_observer::pod::PROTOCOL,
+        client: describe_client(plan, chain),
         ports: ports.map(|port| (port.name.to_string(), port.number)).collect(),
         config: observer_config(plan, chain, &rendered.keys, Vec::new()),
     };
@@ -383,9 +393,9 @@ pub(crate) fn observer_config(
     plan: &Plan,
     chain: &dyn Chain,
     keys: &ExternalKeys,
-    targets: Vec<observe::Target>,
-) -> observe::Config {
-    observe::Config {
+    targets: Vec<trialnet_observer::Target>,
+) -> trialnet_observer::Config {
+    trialnet_observer::Config {
         targets,
         interval: plan.poll_interval(),
         timeout: Ms::secs(2),

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use trialnet_chain::Handshakes;
-use trialnet_chain::rpc::Rpc;
 use trialnet_model::error::InfraError;
 use trialnet_model::record::FaultState;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{Ms, NodeName};
+use trialnet_rpc::Rpc;
 
 pub(crate) use self::clock::unix_ms;
 pub(crate) use self::delay::{DelayedLink, MIN_MEASURABLE_DELAY, count_trips};

@@ -1,4 +1,4 @@
-//! Saves the state of a network, and gives nodes their initial data. [`trialnet_chain::saved_state`] has the format.
+//! Saves the state of a network, and gives nodes their initial data. [`trialnet_state`] has the format.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,10 +9,6 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
-use trialnet_chain::saved_state::{
-    MANIFEST, Manifest, SavedFiles, hash_copied_genesis, saved_paths, visit_saved_files, write_inventory,
-};
-use trialnet_chain::tasks::try_join_all;
 use trialnet_chain::{Chain, HOME};
 use trialnet_judge::Judge;
 use trialnet_model::Plan;
@@ -23,6 +19,10 @@ use trialnet_model::files::archive::Selection;
 use trialnet_model::files::progress::Progress;
 use trialnet_model::plan::data::DataDirectory;
 use trialnet_model::stored::Versioned;
+use trialnet_state::{
+    MANIFEST, Manifest, SavedFiles, hash_copied_genesis, saved_paths, visit_saved_files, write_inventory,
+};
+use trialnet_tasks::try_join_all;
 
 use crate::backend::Volumes;
 use crate::network::Network;

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
-use trialnet_chain::saved_state::{Manifest, Session, StateDir};
-use trialnet_chain::tasks::join_all;
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::files::archive;
 use trialnet_model::{Ms, NodeName};
+use trialnet_state::{Manifest, Session, StateDir};
+use trialnet_tasks::join_all;
 
 use crate::network::Network;
 use crate::prepare::run_blocking;

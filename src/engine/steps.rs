@@ -33,7 +33,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::future::{OptionFuture, try_join};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks;
 use trialnet_judge::{Judge, StepOutcome};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
@@ -42,6 +41,7 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{
     Action, BLOCKED_DRAIN_TIME, Condition, Expect, Fault, Ms, NodeName, Plan, Removal, StartCondition, Step, Window,
 };
+use trialnet_tasks as tasks;
 
 pub(crate) use self::chaos::run_chaos;
 use self::corrupt::corrupt;

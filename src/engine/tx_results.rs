@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 
 use tokio::time::Instant;
-use trialnet_chain::Queries;
-use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_model::Ms;
 use trialnet_model::Plan;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{Record, RpcFailure, TxEvent};
+use trialnet_rpc::{Committed, Rpc, RpcError};
 
 use crate::network::{Network, RPC_TIMEOUT};
 

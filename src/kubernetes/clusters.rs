@@ -10,8 +10,6 @@ use std::sync::{Arc, Mutex};
 
 use itertools::Itertools as _;
 use tokio::sync::mpsc;
-use trialnet_chain::rpc::endpoint::Dialer;
-use trialnet_chain::tasks::{join_all, try_join_all};
 use trialnet_engine::backend::{BoxFuture, Deployer, Namespace, NodeOps, Observer, Teardown};
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -20,6 +18,8 @@ use trialnet_model::kubernetes::placement::Placement;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, NodeName, NodePorts, Plan, ScenarioPlan};
+use trialnet_rpc::endpoint::Dialer;
+use trialnet_tasks::{join_all, try_join_all};
 
 use crate::attach::Attached;
 use crate::lifecycle::kube_nodes::KubeNodeDemand;
@@ -335,7 +335,7 @@ mod tests {
 
     /// Returns a network with one node in each of `contexts`. Cluster node faults target the first.
     fn network(name: &str, contexts: &[&str]) -> Plan {
-        let mut plan = trialnet_scenario::sample::plan("devnode", contexts.len(), 0);
+        let mut plan = trialnet_samples::plan("devnode", contexts.len(), 0);
         plan.network_name = Some(name.to_owned());
         for (node, context) in plan.network.nodes.iter().zip(contexts) {
             plan.kubernetes

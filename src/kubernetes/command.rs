@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use trialnet_agent::RUN_VARIABLE;
-use trialnet_chain::tasks;
 use trialnet_model::Ms;
+use trialnet_tasks as tasks;
 
 /// How many trailing characters of stderr an error includes.
 const STDERR_TAIL: usize = 2000;

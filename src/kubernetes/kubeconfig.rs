@@ -24,9 +24,9 @@ use kube::{Client, Config};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tower::{BoxError, ServiceBuilder};
-use trialnet_chain::tasks;
 use trialnet_model::env;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
+use trialnet_tasks as tasks;
 
 pub(super) use self::proxy::Proxy;
 

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use trialnet_chain::tasks::{join_all, try_join_all};
 use trialnet_model::Provider;
+use trialnet_tasks::{join_all, try_join_all};
 
 use super::command::{CommandError, Invocation};
 use super::container_engine::{self, Container};

@@ -24,7 +24,6 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::binary::AGENT_PATH;
-use trialnet_chain::rpc::endpoint::{ByteStream, Dialer};
 use trialnet_engine::backend::{BoxFuture, Deployer, Namespace, NodeOps, Observer, Teardown};
 use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -34,6 +33,7 @@ use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{Isolation, Ms, Plan};
+use trialnet_rpc::endpoint::{ByteStream, Dialer};
 
 use self::job::Jobs;
 use self::network::Network;

@@ -12,9 +12,9 @@ use kube::config::Kubeconfig;
 pub(crate) use requests::with_retries;
 pub use requests::{API_SERVER_TIMEOUT, server_version, supported_version, wait_until_unreachable};
 use trialnet_agent::registry::ClusterLocation;
-use trialnet_chain::tasks;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Provider};
+use trialnet_tasks as tasks;
 
 pub use crate::kubeconfig::IN_CLUSTER;
 use crate::kubeconfig::{self, Context};

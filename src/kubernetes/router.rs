@@ -6,8 +6,6 @@ use std::sync::{Arc, Mutex};
 
 use itertools::Itertools as _;
 use trialnet_agent::net::proxy::unknown_link;
-use trialnet_chain::rpc::endpoint::Endpoint;
-use trialnet_chain::tasks::{join_all, try_join_all};
 use trialnet_engine::backend::{
     BoxFuture, Clocks, ClusterFaults, Disks, Dns, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes,
     Objects, Pods, ProcessOp, Stressors, Volumes,
@@ -24,6 +22,8 @@ use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage,
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Removal, Stress};
+use trialnet_rpc::endpoint::Endpoint;
+use trialnet_tasks::{join_all, try_join_all};
 
 /// Passes each operation on a node to the backend that has the node.
 pub(crate) struct Router {

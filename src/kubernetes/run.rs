@@ -50,6 +50,8 @@ const API_LOST_AFTER: Duration = Duration::from_secs(8);
 pub struct KubernetesOptions {
     /// The trialnet binary. It runs the hidden subcommands and is copied into the pods.
     pub exe: PathBuf,
+    /// Whether `exe` registers chains besides the built-in ones, which `trialnet-agent` then lacks.
+    pub has_own_chains: bool,
     /// The run directory, which receives container logs, Kubernetes events and copies of the namespace's objects.
     pub run_dir: PathBuf,
     /// The run ID, which becomes part of the namespace's name.
@@ -225,6 +227,7 @@ impl Run {
                 &options.settings,
                 &image::Platform::assume(cluster.provider),
                 &options.exe,
+                options.has_own_chains,
             )?;
         }
         // Start the reaper before creating anything that it must delete, including the cluster.
@@ -357,7 +360,13 @@ impl Environment {
         let own = self.options.clone();
         let mut groups = vec![specs.to_vec()];
         groups.extend(later.iter().map(|spec| vec![spec.clone()]));
-        let prepare = Images::prepare((&self.cluster, self.api.client()), &own.settings, &own.exe, groups);
+        let prepare = Images::prepare(
+            (&self.cluster, self.api.client()),
+            &own.settings,
+            &own.exe,
+            own.has_own_chains,
+            groups,
+        );
         let (built, mut images) = Box::pin(prepare).await?;
         let mut options = objects::Options {
             run: own.run_id,

@@ -10,13 +10,13 @@ use trialnet_agent::runner::{self, Task, TaskOutput};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use trialnet_agent::wire::Helper;
-use trialnet_chain::tasks::try_join_all;
 use trialnet_engine::backend::{BoxFuture, Deployer, NodeOps, Teardown};
 use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, Port, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::plan::secrets;
 use trialnet_model::sync::lock;
+use trialnet_tasks::try_join_all;
 
 use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, exposure, home, traffic};
 

@@ -40,13 +40,13 @@ use trialnet_agent::supervise::local::protocol::{LocalRequest, SUBCOMMAND, Setup
 use trialnet_agent::supervise::protocol::Event;
 use trialnet_agent::wire::Helper;
 use trialnet_agent::{data, registry};
-use trialnet_chain::tasks;
 use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::process::ProcessUsage;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, StopLimits};
+use trialnet_tasks as tasks;
 
 pub use self::mechanism::describe_mechanism;
 

@@ -10,8 +10,6 @@ use trialnet_agent::net::proxy::LinkRateLimit;
 use trialnet_agent::runner::{self, Task};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_chain::rpc::endpoint::Endpoint;
-use trialnet_chain::tasks;
 use trialnet_engine::backend::{
     BoxFuture, Clocks, LinkState, Links, Nodes, ProcessOp, Volumes, unknown_component, unsupported,
 };
@@ -25,6 +23,8 @@ use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState, ProcessUsage};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
+use trialnet_rpc::endpoint::Endpoint;
+use trialnet_tasks as tasks;
 
 use super::{Local, REQUEST_TIMEOUT, SLOW_REQUEST_TIMEOUT, address, blocking, home, probe, throughput, traffic};
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout, timeout_at};
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::NodeName;
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{DATAGRAM_HEADERS, PacketEvidence, ProbeBurst, wire_size};
+use trialnet_tasks::try_join_all;
 
 use super::address;
 

@@ -16,6 +16,7 @@ pub mod kubernetes;
 pub mod number;
 pub mod plan;
 pub mod quorum;
+pub mod random;
 pub mod record;
 #[doc(hidden)]
 pub mod sample;

@@ -614,6 +614,7 @@ pub fn load_plan(text: &str) -> Plan {
     let options = trialnet_scenario::Options {
         seed: Some(1),
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let runs = trialnet_scenario::load_all_text("test.toml", text, &options);
     runs.unwrap().remove(0).plan.into_first()

@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 
 use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
+use trialnet_model::random::SeededRng;
 use trialnet_model::{Capability, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
 
 use crate::fault_draft::FaultDraft;
 use crate::fault_type::FaultType;
 use crate::raw::write_duration;
-use trialnet_chain::random::SeededRng;
 
 /// The kinds of a schedule without `kinds`. They need no privileges.
 pub(crate) const DEFAULT_KINDS: [&str; 7] = ["kill", "pause", "stop", "restart", "isolate", "partition", "delay"];

@@ -16,6 +16,8 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use self::params::Assignments;
+use trialnet_chain::ChainSet;
+
 use crate::diag::Problem;
 use crate::raw::{self, Case};
 use crate::source::Source;
@@ -50,14 +52,14 @@ pub fn default_name(file: &Path) -> String {
 }
 
 /// Inserts the parameters, the default roles and the differing groups of one run into its document, and selects its outcome.
-pub(crate) fn complete_case(case: &mut Case<'_>) -> Result<(), Vec<Problem>> {
+pub(crate) fn complete_case(case: &mut Case<'_>, chains: &ChainSet) -> Result<(), Vec<Problem>> {
     raw::add_default_roles(&mut case.root);
     let mut problems = Vec::new();
     let values = params::read_values(&case.root, &mut problems);
     if problems.is_empty() {
         substitute::substitute(&mut case.root, &values, &mut problems);
         outcome::select(case, &values, &mut problems);
-        raw::add_differing_groups(&mut case.root, &mut problems);
+        raw::add_differing_groups(&mut case.root, chains, &mut problems);
     }
     if problems.is_empty() { Ok(()) } else { Err(problems) }
 }

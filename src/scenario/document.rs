@@ -13,6 +13,7 @@ use std::str::FromStr;
 
 pub use toml_edit::TomlError as ParseError;
 use toml_edit::{DocumentMut, InlineTable, Item, Table};
+use trialnet_chain::ChainSet;
 use trialnet_model::Plan;
 use trialnet_model::verdict::Class;
 
@@ -35,8 +36,8 @@ impl Document {
     ///
     /// # Errors
     /// If `text` is not TOML, or has an integer that does not fit in 64 signed bits.
-    pub fn of_run(text: &str, plan: &Plan) -> Result<Self, ParseError> {
-        let text = standalone::text_of_run(text, plan).unwrap_or_else(|| text.to_owned());
+    pub fn of_run(text: &str, plan: &Plan, chains: &ChainSet) -> Result<Self, ParseError> {
+        let text = standalone::text_of_run(text, plan, chains).unwrap_or_else(|| text.to_owned());
         // The relative path of the schema would be wrong in another file.
         let lines = text.split_inclusive('\n').filter(|line| !line.starts_with("#:schema"));
         lines.collect::<String>().parse()

@@ -4,6 +4,7 @@
 //! table are never below an `anyOf`: a misspelled key would be reported far from its place.
 
 use serde_json::{Value, json};
+use trialnet_chain::ChainSet;
 
 /// Matches a string that reads a parameter.
 const PARAMETER_PATTERN: &str = r"params\.";
@@ -11,8 +12,8 @@ const PARAMETER_PATTERN: &str = r"params\.";
 /// Returns the JSON Schema that editors use to validate scenario files: [`schema`](crate::schema), but for files that
 /// may have parameters in their values, several outcomes, and required keys in another file.
 #[must_use]
-pub fn editor_schema() -> Value {
-    let mut schema = crate::schema();
+pub fn editor_schema(chains: &ChainSet) -> Value {
+    let mut schema = crate::schema(chains);
     if let Some(root) = schema.as_object_mut() {
         root.retain(|key, _| key != "required" && key != "oneOf");
     }

@@ -1,5 +1,6 @@
 //! The list that `trialnet faults` prints.
 
+use trialnet_chain::ChainSet;
 use trialnet_model::capability::{Need, need};
 use trialnet_model::fault::Mechanism;
 
@@ -21,8 +22,8 @@ pub struct FaultEntry {
 /// Returns an entry for each example of each fault type, which describes the fault's last primitive. Entries for the
 /// options of faults, and for the disruptive steps that are not faults, follow.
 #[must_use]
-pub fn entries() -> Vec<FaultEntry> {
-    let faults = fault_text::examples().into_iter().filter_map(|(step, fault)| {
+pub fn entries(chains: &'static ChainSet) -> Vec<FaultEntry> {
+    let faults = fault_text::examples(chains).into_iter().filter_map(|(step, fault)| {
         let disruption = fault.disruptions.last()?;
         let (mechanism, verification) = disruption.mechanism_and_verification();
         Some(FaultEntry {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_chain::ChainSet;
 use trialnet_model::quorum::effects::linked_nodes;
 use trialnet_model::{BackendKind, Disruption, Fault, FaultDuration, LinkSet, NodeName, Plan, Targets};
 
@@ -18,22 +19,17 @@ chain = "devnode"
 groups.validator = { role = "validator", count = 4, resources = { memory_limit = "512Mi" } }
 "#;
 
-const EXAMPLE_OPTIONS: Options = Options {
-    seed: Some(1),
-    backend: BackendKind::MOST_CAPABLE,
-};
-
 /// Returns each example of every fault type, as the TOML of a step's action and the fault that it causes.
 ///
 /// # Panics
 /// If an example is invalid, which the unit tests rule out.
 #[must_use]
-pub fn examples() -> Vec<(String, Fault)> {
+pub fn examples(chains: &'static ChainSet) -> Vec<(String, Fault)> {
     let mut examples = Vec::new();
     for kind in FaultType::all() {
         for keys in kind.examples {
             let action = format!("{} = {{ {keys} }}", kind.keyword);
-            let plan = plan_step(&action);
+            let plan = plan_step(&action, chains);
             let (_, fault) = plan.faults().next().expect("the step is a fault");
             examples.push((action, fault.clone()));
         }
@@ -42,10 +38,15 @@ pub fn examples() -> Vec<(String, Fault)> {
 }
 
 /// Plans a step on the example network, with whichever chain and persistence the fault needs.
-fn plan_step(action: &str) -> Plan {
+fn plan_step(action: &str, chains: &'static ChainSet) -> Plan {
+    let options = Options {
+        seed: Some(1),
+        backend: BackendKind::MOST_CAPABLE,
+        chains,
+    };
     let load = |chain: &str, persistence: &str| {
         let text = format!("{EXAMPLE_NETWORK}persistence = \"{persistence}\"\n[[steps]]\n{action}");
-        load_all_text("example", &text.replace("devnode", chain), &EXAMPLE_OPTIONS)
+        load_all_text("example", &text.replace("devnode", chain), &options)
     };
     let runs = load("devnode", "volume").or_else(|problems| load("cometbft", "memory").map_err(|_| problems));
     runs.unwrap_or_else(|problems| panic!("{problems}"))

@@ -10,8 +10,6 @@ pub mod fault_catalog;
 pub mod fault_text;
 pub mod quorum_analysis;
 pub mod reference;
-#[doc(hidden)]
-pub mod sample;
 pub mod script;
 
 mod chaos;
@@ -41,15 +39,16 @@ pub use editor_schema::editor_schema;
 pub use options::Options;
 pub use source::read_source;
 pub use suite::incomplete_bases;
-use trialnet_chain::template::remember_refusals;
+use trialnet_chain::ChainSet;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::normalize;
 use trialnet_model::{Plan, ScenarioPlan};
+use trialnet_template::remember_refusals;
 
 use crate::compose::bases::Paths;
 use crate::diag::{label_problems, merge_problems};
 use crate::document::standalone::{to_standalone_text, with_name};
-use crate::raw::OptionalKey as _;
+use crate::raw::{OptionalKey as _, Table as _};
 use crate::source::Source;
 
 /// One validated run of a scenario file.
@@ -61,6 +60,8 @@ pub struct LoadedScenario {
     pub text: String,
     /// The warnings about the scenario file. Each run of a `[matrix]` carries the warnings of all runs.
     pub warnings: Diagnostics,
+    /// The chains that the scenario was validated with.
+    pub chains: &'static ChainSet,
 }
 
 impl LoadedScenario {
@@ -216,6 +217,7 @@ fn compile_runs(
         plan,
         text: with_name(name, text),
         warnings: diagnostics.clone(),
+        chains: options.chains,
     };
     Ok(plans.into_iter().map(run).collect())
 }
@@ -315,7 +317,7 @@ fn build_plan<'a>(
     options: &Options,
 ) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
     compose::bases::extend_services(&mut case.root, source)?;
-    compose::complete_case(&mut case)?;
+    compose::complete_case(&mut case, options.chains)?;
     let raw::Case {
         suffix,
         values,
@@ -368,7 +370,21 @@ fn single_run(name: &str, mut runs: Vec<LoadedScenario>) -> Result<LoadedScenari
 
 /// Returns the JSON Schema of a scenario after its base files and its parameters have been applied.
 #[must_use]
-pub fn schema() -> serde_json::Value {
+pub fn schema(chains: &ChainSet) -> serde_json::Value {
+    let mut schema = schema_without_chains();
+    let mut names = Vec::new();
+    for (name, description) in raw::Chain::list_names(chains) {
+        names.push(serde_json::json!({ "const": name, "description": description }));
+    }
+    for table in [raw::Network::NAME, raw::NamedNetwork::NAME] {
+        if let Some(choices) = schema["$defs"][table]["properties"]["chain"]["anyOf"].as_array_mut() {
+            choices.splice(..0, names.iter().cloned());
+        }
+    }
+    schema
+}
+
+fn schema_without_chains() -> serde_json::Value {
     let mut schema = schema_of::<raw::Scenario>("Trialnet scenario");
     if let Some(required) = schema["required"].as_array_mut() {
         required.retain(|key| key != "network");

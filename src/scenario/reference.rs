@@ -4,8 +4,10 @@
 use std::sync::LazyLock;
 
 use serde_json::Value;
+use trialnet_chain::ChainSet;
 
 use crate::fault_type::FaultType;
+use crate::raw;
 
 /// The key whose value can be a chain definition. The keys of a definition file are those below it.
 pub const DEFINITION: &str = "network.chain";
@@ -33,8 +35,8 @@ pub struct Key {
     pub description: String,
     /// The documentation of the table that is the key's value; empty if there is none, or if it is the same.
     pub details: String,
-    /// The keywords that the key accepts, each with its documentation.
-    pub keywords: Vec<(String, String)>,
+    /// The keywords that the schema lists for the key.
+    keywords: Vec<(String, String)>,
     /// The table with fixed keys that the value can be or contain.
     pub table: Option<Table>,
 }
@@ -94,7 +96,7 @@ impl FileKind {
 #[must_use]
 pub fn keys() -> &'static [Key] {
     static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
-        let (schema, mut keys) = (crate::schema(), Vec::new());
+        let (schema, mut keys) = (crate::schema_without_chains(), Vec::new());
         collect_keys("", &schema, &schema["$defs"], &mut keys);
         keys
     });
@@ -129,6 +131,16 @@ impl Key {
     #[must_use]
     pub fn name(&self) -> &str {
         self.path.trim_prefix("steps.")
+    }
+
+    /// Returns the keywords that the key accepts, each with its documentation.
+    #[must_use]
+    pub fn keywords(&self, chains: &ChainSet) -> Vec<(&str, &str)> {
+        if self.path == DEFINITION || self.path == "networks.NAME.chain" {
+            return raw::Chain::list_names(chains);
+        }
+        let keywords = self.keywords.iter();
+        keywords.map(|(word, text)| (word.as_str(), text.as_str())).collect()
     }
 
     /// Returns the kind of file that the key is usually written in, and its path there.
@@ -331,6 +343,7 @@ mod tests {
         let options = Options {
             seed: Some(1),
             backend: BackendKind::Kubernetes,
+            chains: &trialnet_chains::BUILTIN,
         };
         // The directory has the files that the examples name.
         let dir = tempfile::tempdir().unwrap();
@@ -386,7 +399,7 @@ mod tests {
 
     #[test]
     fn the_examples_of_the_faults_are_the_validated_ones() {
-        for (action, fault) in crate::fault_text::examples() {
+        for (action, fault) in crate::fault_text::examples(&trialnet_chains::BUILTIN) {
             let shown = key(&format!("steps.{}", fault.keyword)).unwrap().example().unwrap();
             let steps = &shown.parse::<toml::Table>().unwrap()["steps"];
             let action = toml::Value::Table(action.parse().unwrap());

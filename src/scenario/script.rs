@@ -210,7 +210,9 @@ impl Script {
             // The delay has already passed.
             step.step.when = None;
         }
-        preparation::check(running, needed, &step, position.planned_steps).map_err(|problem| reject(*problem))?;
+        let chain = options.chains.by_name(&running.network.chain);
+        preparation::check(chain, running, needed, &step, position.planned_steps)
+            .map_err(|problem| reject(*problem))?;
         Ok(Draft {
             network,
             step,

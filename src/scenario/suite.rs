@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
+use trialnet_chain::ChainSet;
 use trialnet_model::BackendKind;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::{self, MAX_TOML};
@@ -18,7 +19,7 @@ use crate::{Diagnostics, Options, Severity, build_plan, load_all_text, raw};
 /// Returns the canonical paths of the files that the scenario in `file` extends and completes, and of those that its
 /// services extend. A base with a `name`, or one that is valid by itself, is not among them.
 #[must_use]
-pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
+pub fn incomplete_bases(file: &Path, chains: &'static ChainSet) -> Vec<PathBuf> {
     let name = file.display().to_string();
     let source = Source::new(&name, &text::read(file, MAX_TOML).unwrap_or_default());
     let Some(root) = read_scenario(&name, &source, Paths::AsWritten, &mut Vec::new()) else {
@@ -31,7 +32,11 @@ pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
     if extend_services(&mut root.clone(), &source).is_ok() {
         bases = source.included_paths().split_off(known_files);
     }
-    let extension = Extension { source: &source, root };
+    let extension = Extension {
+        source: &source,
+        root,
+        chains,
+    };
     for (name, text) in lineage.iter().skip(1) {
         let has_name = raw::parse_document(text, &mut Vec::new()).is_some_and(|keys| keys.contains_key("name"));
         if !has_name && extension.completes(name, text) {
@@ -45,6 +50,7 @@ pub fn incomplete_bases(file: &Path) -> Vec<PathBuf> {
 struct Extension<'a> {
     source: &'a Source,
     root: DeTable<'a>,
+    chains: &'static ChainSet,
 }
 
 impl Extension<'_> {
@@ -52,7 +58,11 @@ impl Extension<'_> {
     fn completes(&self, name: &str, text: &str) -> bool {
         let mut is_incomplete = false;
         for backend in BackendKind::selectable() {
-            let options = Options { seed: Some(0), backend };
+            let options = Options {
+                seed: Some(0),
+                backend,
+                chains: self.chains,
+            };
             match load_all_text(name, text, &options) {
                 Ok(_) => return false,
                 Err(diagnostics) => is_incomplete |= self.inherits_all(&diagnostics, &options),

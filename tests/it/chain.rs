@@ -12,14 +12,15 @@ use std::time::{Duration, Instant};
 
 use sha2::{Digest as _, Sha256};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::observe::clock::Clock;
-use trialnet_chain::observe::{Config, Target, observe};
-use trialnet_chain::rpc::{Client, ClientFactory, Rpc, Status};
-use trialnet_chain::{chain_by_name, render_network, validator_key};
+use trialnet_chain::{render_network, validator_key};
+use trialnet_chains::chain_by_name;
 use trialnet_model::definition::spec::{Addresses, NodeAddresses, NodeSpec, Program};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::record::Record;
 use trialnet_model::{Ms, NodeName, Plan, Tx, TxBody};
+use trialnet_observer::clock::Clock;
+use trialnet_observer::{Config, Target, observe};
+use trialnet_rpc::{Client, Rpc, Status};
 use trialnet_testutil::Relay;
 
 use crate::support::{exe, isolate, require_binary};
@@ -150,7 +151,7 @@ impl Net {
     }
 
     fn rpc(&self, index: usize) -> Rpc {
-        let factory = ClientFactory::for_chain(chain_by_name(&self.plan.network.chain), None);
+        let factory = trialnet_chain::client_factory(chain_by_name(&self.plan.network.chain), None);
         self.client.node(self.addresses[index], factory, Ms::secs(5))
     }
 
@@ -184,7 +185,7 @@ impl Drop for Net {
 }
 
 fn plan(chain: &str, version: &str, validators: usize, full: usize, block_time: Ms) -> Plan {
-    let mut plan = trialnet_scenario::sample::plan(chain, validators, full);
+    let mut plan = trialnet_samples::plan(chain, validators, full);
     plan.scenario = "real-programs".into();
     plan.seed = 7;
     plan.network.block_time = block_time;
@@ -345,7 +346,7 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
     let target = |(node, address): (&String, &SocketAddr)| Target {
         node: node.clone(),
         endpoint: (*address).into(),
-        client: trialnet_chain::BuiltinClient::Cometbft.into(),
+        client: trialnet_model::definition::query::BuiltinClient::Cometbft.into(),
     };
     let chain = chain_by_name(&net.plan.network.chain);
     let key = |name: &String| {

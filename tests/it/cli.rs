@@ -67,7 +67,7 @@ fn init_links_a_schema_that_git_ignores() {
     let link = scenario.lines().next().unwrap().strip_prefix("#:schema ").unwrap();
     let schema: serde_json::Value = serde_json::from_str(&read(link)).unwrap();
     assert!(jsonschema::is_valid(&schema, &toml::from_str(&scenario).unwrap()));
-    assert!(schema == trialnet_scenario::editor_schema());
+    assert!(schema == trialnet_scenario::editor_schema(&trialnet_chains::BUILTIN));
     assert_eq!(read(".trialnet/.gitignore"), "*\n");
 }
 

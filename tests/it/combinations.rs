@@ -39,13 +39,14 @@ fn a_fault_is_refused_only_for_a_capability_that_its_targets_lack() {
     let options = Options {
         seed: Some(1),
         backend: BackendKind::Kubernetes,
+        chains: &trialnet_chains::BUILTIN,
     };
     let kinds = [
         NodeKind::Own(options.backend),
         NodeKind::DeployedPod,
         NodeKind::AttachedPod,
     ];
-    for (action, fault) in fault_text::examples() {
+    for (action, fault) in fault_text::examples(&trialnet_chains::BUILTIN) {
         for (kind, has_clusters, has_networks) in iproduct!(kinds, [false, true], [false, true]) {
             if has_clusters && kind == NodeKind::AttachedPod {
                 continue;

@@ -229,7 +229,7 @@ fn the_schema_is_printed_and_every_shipped_scenario_refers_to_it() {
     let (code, text) = trialnet(&["schema"]);
     assert_eq!(code, Some(0));
     let printed: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert!(printed == serde_json::to_value(trialnet_scenario::editor_schema()).unwrap());
+    assert!(printed == serde_json::to_value(trialnet_scenario::editor_schema(&trialnet_chains::BUILTIN)).unwrap());
     for file in find_files("scenarios", "toml") {
         let text = std::fs::read_to_string(root().join(&file)).unwrap();
         let named = text

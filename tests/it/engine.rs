@@ -40,7 +40,7 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{StepEnd, Verdict};
 use trialnet_model::*;
-use trialnet_scenario::sample::empty_network;
+use trialnet_samples::empty_network;
 use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
 
 fn node(index: usize, start: Start) -> Node {
@@ -97,7 +97,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
             links: (0..4)
                 .flat_map(|a| (0..4).filter(move |b| *b != a).map(move |b| (a, b)))
                 .collect(),
-            ..empty_network(trialnet_chain::chain_by_name("devnode"))
+            ..empty_network(trialnet_chains::chain_by_name("devnode"))
         },
         versions: [("0.1.0".to_owned(), Version::default())].into_iter().collect(),
         timeouts: Timeouts {
@@ -221,7 +221,7 @@ fn run_with(
     tamper: Tamper,
     during: impl Fn(&Memory, &Cancel, &Event) + Send + Sync,
 ) -> impl Future<Output = EndedRun> {
-    let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+    let chain = trialnet_chains::chain_by_name(&plan.network.chain);
     Box::pin(run_with_chain(chain, plan, tamper, during))
 }
 

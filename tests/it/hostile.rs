@@ -21,14 +21,13 @@ use std::time::{Duration, Instant};
 use nix::sys::resource::{Resource, setrlimit};
 use rand::RngExt as _;
 use serde_json::json;
-use trialnet_chain::BuiltinClient;
-use trialnet_chain::rpc::{Client, ClientFactory, CometClient, EthClient, Rpc};
-use trialnet_model::definition::query::{BlockQuery, Operation, Queries, Query, Request};
+use trialnet_model::definition::query::{BlockQuery, BuiltinClient, Operation, Queries, Query, Request};
 use trialnet_model::record::Event;
 use trialnet_model::{BackendKind, Ms};
 use trialnet_report::run_dir::RunDir;
 use trialnet_report::stored_run::StoredRun;
 use trialnet_report::{page, run_dir};
+use trialnet_rpc::{Client, ClientFactory, CometClient, EthClient, Rpc};
 use trialnet_scenario::RenderStyle;
 
 use crate::support::{is_full_suite, repetitions, rng};
@@ -203,7 +202,11 @@ fn corpus(target: &str, extension: &str) -> Vec<PathBuf> {
 fn read_scenario(text: &[u8]) {
     let Ok(text) = str::from_utf8(text) else { return };
     for backend in [BackendKind::Local, BackendKind::Kubernetes] {
-        let options = trialnet_scenario::Options { seed: Some(7), backend };
+        let options = trialnet_scenario::Options {
+            seed: Some(7),
+            backend,
+            chains: &trialnet_chains::BUILTIN,
+        };
         match trialnet_scenario::load_all_text("broken.toml", text, &options) {
             // The runs of a matrix differ little, and there may be hundreds.
             Ok(plans) => plans.iter().take(2).for_each(rendering::render),
@@ -337,8 +340,8 @@ fn comet_answers() {
     if run_in_subprocess("comet_answers") {
         return;
     }
-    let node = AssertUnwindSafe(FakeNode::new(ClientFactory::for_chain(
-        trialnet_chain::chain_by_name("cosmos-sdk"),
+    let node = AssertUnwindSafe(FakeNode::new(trialnet_chain::client_factory(
+        trialnet_chains::chain_by_name("cosmos-sdk"),
         None,
     )));
     node.fuzz(

@@ -8,8 +8,9 @@ mod suites;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use trialnet_chain::template::placeholder_addresses;
-use trialnet_chain::{chain_by_name, render_network};
+use trialnet_chain::render_network;
+use trialnet_chain::variables::placeholder_addresses;
+use trialnet_chains::chain_by_name;
 use trialnet_model::definition::spec::File;
 use trialnet_model::{BackendKind, Plan};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, load_all_text};
@@ -220,6 +221,7 @@ fn a_text_and_a_sent_step_may_have_crlf() {
     let options = Options {
         seed: Some(1),
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let step = "run.command = '''\ntest a \\\n  = a\n'''\n";
     let loaded = load_all_text(

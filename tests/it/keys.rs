@@ -3,8 +3,9 @@
 use std::fs;
 
 use serde_json::Value;
-use trialnet_chain::template::{NetworkVariables, placeholder_addresses};
-use trialnet_chain::{JobOutputs, chain_by_name, describe_accounts, render_config_templates, render_network};
+use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
+use trialnet_chain::{JobOutputs, describe_accounts, render_config_templates, render_network};
+use trialnet_chains::chain_by_name;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{BackendKind, KeySecret, Plan};
 

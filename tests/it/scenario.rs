@@ -14,6 +14,7 @@ fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> 
     let options = Options {
         seed,
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     // The file name marks scenarios for the Kubernetes backend.
     if Path::new(name)
@@ -29,6 +30,7 @@ fn load_for_kubernetes(name: &str, text: &str, seed: Option<u64>) -> Result<Plan
     let options = Options {
         seed,
         backend: BackendKind::Kubernetes,
+        chains: &trialnet_chains::BUILTIN,
     };
     trialnet_scenario::load_text(name, text, &options)
 }
@@ -75,6 +77,7 @@ fn diagnose(path: &Path) -> Diagnostics {
         let options = Options {
             seed: None,
             backend: BackendKind::Local,
+            chains: &trialnet_chains::BUILTIN,
         };
         return trialnet_scenario::load(path, &options).expect_err("invalid UTF-8");
     };
@@ -294,7 +297,7 @@ fn shipped_scenarios_and_templates_are_valid() {
     ] {
         load(
             chain,
-            trialnet_chain::chain_by_name(chain).info().template.unwrap(),
+            trialnet_chains::chain_by_name(chain).info().template.unwrap(),
             Some(seed()),
         )
         .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
@@ -303,7 +306,7 @@ fn shipped_scenarios_and_templates_are_valid() {
 
 #[test]
 fn the_checked_in_schema_is_current_and_accepts_valid_files() {
-    let schema = trialnet_scenario::editor_schema();
+    let schema = trialnet_scenario::editor_schema(&trialnet_chains::BUILTIN);
     let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());
     let schema_path = root().join("fixtures/scenario.schema.json");
     if std::env::var_os("TRIALNET_BLESS").is_some() {
@@ -342,7 +345,7 @@ fn the_checked_in_schema_is_current_and_accepts_valid_files() {
 
 #[test]
 fn the_editor_schema_reports_a_misspelled_key_once_and_in_its_table() {
-    let validator = jsonschema::validator_for(&trialnet_scenario::editor_schema()).unwrap();
+    let validator = jsonschema::validator_for(&trialnet_scenario::editor_schema(&trialnet_chains::BUILTIN)).unwrap();
     for (text, table) in [
         ("steps = [{ wait = '1s' }, { wait = '1s', typo = 1 }]", "/steps/1"),
         ("steps = [{ kill = { typo = 1 } }]", "/steps/0/kill"),
@@ -400,6 +403,7 @@ fn matrix_plans(text: &str, seed: Option<u64>) -> Vec<Plan> {
     let options = Options {
         seed,
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let runs = trialnet_scenario::load_all_text("matrix.toml", text, &options)
         .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
@@ -444,7 +448,7 @@ fn a_matrix_gives_a_run_for_each_combination() {
     assert_eq!(seeded[0], "combined-0-2-0-validator-4");
     // Each run, written as a standalone scenario, gives the same network and seed.
     for plan in &plans {
-        let standalone = trialnet_scenario::text_of_run(&text, plan).unwrap();
+        let standalone = trialnet_scenario::text_of_run(&text, plan, &trialnet_chains::BUILTIN).unwrap();
         let again =
             load("alone.toml", &standalone, None).unwrap_or_else(|diagnostics| panic!("{diagnostics}\n{standalone}"));
         assert_eq!((&again.network, again.seed), (&plan.network, plan.seed), "{standalone}");
@@ -503,6 +507,7 @@ fn a_missing_file_is_reported_as_unreadable() {
     let options = Options {
         seed: None,
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let diagnostics = trialnet_scenario::load(Path::new("no-such-file.toml"), &options).unwrap_err();
     assert_eq!(diagnostics.problems()[0].code, "scenario/unreadable");
@@ -703,6 +708,7 @@ fn load_steps(steps: &str) -> Result<LoadedScenario, Diagnostics> {
     let options = Options {
         seed: Some(1),
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let network = "network = { chain = \"devnode\", groups.validator = { role = \"validator\", count = 4 } }";
     let text = format!("format = 2\nname = \"risky\"\n{network}\nsteps = [{steps}]\n");

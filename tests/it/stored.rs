@@ -11,11 +11,11 @@ use std::process::Command;
 use flate2::read::GzDecoder;
 use fs_err as fs;
 use serde_json::{Value, json};
-use trialnet_chain::saved_state::Manifest;
 use trialnet_model::STORED_FORMAT;
 use trialnet_model::record::Record;
 use trialnet_model::verdict::Report;
 use trialnet_report::stored_run::StoredRun;
+use trialnet_state::Manifest;
 
 use crate::stopping::{Project, capture};
 use crate::support::{self, with_hang_guards};

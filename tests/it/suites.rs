@@ -167,7 +167,7 @@ fn saved_states_and_data_directories_are_only_data() {
     run(dir, "save", &format!("network.data.save = 'state.tar'\n{link}"), 0);
     let read = in_node("grep one data/current/bin");
     run(dir, "load", &format!("network.data.from = 'state.tar'\n{read}"), 0);
-    let manifest = trialnet_chain::saved_state::Manifest::read(&dir.join("state.tar")).unwrap();
+    let manifest = trialnet_state::Manifest::read(&dir.join("state.tar")).unwrap();
     let (_, last_hash) = manifest.hashes.blocks.last().unwrap();
     assert!(
         fs::read_to_string(dir.join("load/plan.json"))

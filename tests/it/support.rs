@@ -74,7 +74,14 @@ pub(crate) fn load_file(
     backend: trialnet_model::BackendKind,
     seed: Option<u64>,
 ) -> Result<Vec<trialnet_scenario::LoadedScenario>, trialnet_scenario::Diagnostics> {
-    trialnet_scenario::load_all(path, &trialnet_scenario::Options { seed, backend })
+    trialnet_scenario::load_all(
+        path,
+        &trialnet_scenario::Options {
+            seed,
+            backend,
+            chains: &trialnet_chains::BUILTIN,
+        },
+    )
 }
 
 /// The seed of all random choices in a test: fixed in the gate, random in the full suite.

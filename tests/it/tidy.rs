@@ -1,5 +1,6 @@
 //! Checks of the source code that neither the compiler nor clippy can make.
 
+mod crates;
 mod imports;
 
 use std::collections::BTreeSet;
@@ -84,8 +85,8 @@ fn the_code_table_lists_exactly_the_codes_in_use() {
 }
 
 #[test]
-fn only_the_chain_crate_distinguishes_real_chains() {
-    let is_allowed = |name: &str| name.starts_with("chain/");
+fn only_the_chains_crate_distinguishes_real_chains() {
+    let is_allowed = |name: &str| name.starts_with("chains/");
     let kinds = [
         "chain == \"",
         "chain != \"",
@@ -109,17 +110,8 @@ fn only_the_backends_distinguish_kinds_of_backends_and_nodes() {
     for (name, text) in product_sources() {
         let forbidden = match name.split('/').next().unwrap() {
             // These files build the plans of tests, and derive the kind of nodes from a scenario's keys.
-            _ if [
-                "chain/sample.rs",
-                "report/sample.rs",
-                "scenario/sample.rs",
-                "scenario/validate/needs.rs",
-            ]
-            .contains(&name.as_str()) =>
-            {
-                &compares_backend
-            }
-            "judge" | "engine" | "scenario" | "report" | "chain" => &names_kind,
+            _ if ["report/sample.rs", "scenario/validate/needs.rs"].contains(&name.as_str()) => &compares_backend,
+            "judge" | "engine" | "scenario" | "report" | "chain" | "chains" | "observer" | "search" => &names_kind,
             _ => &compares_backend,
         };
         found.extend(

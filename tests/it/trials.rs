@@ -322,7 +322,7 @@ async fn run_disturbed(
     memory.start_at(first_height);
     let keys = plan.network.nodes.iter().map(|node| {
         let key = validator_key(
-            trialnet_chain::chain_by_name(&plan.network.chain),
+            trialnet_chains::chain_by_name(&plan.network.chain),
             &plan,
             &ExternalKeys::default(),
             &node.name,
@@ -380,7 +380,7 @@ async fn run_disturbed(
         written.lock().unwrap().push(stamped);
     };
     let finished = trialnet_engine::run(Setup {
-        chain: trialnet_chain::chain_by_name(&plan.network.chain),
+        chain: trialnet_chains::chain_by_name(&plan.network.chain),
         plan,
         run: "trial".to_owned(),
         deployer: Arc::new(memory.clone()),
@@ -415,6 +415,7 @@ fn options(seed: u64, pods: bool) -> trialnet_scenario::Options {
     trialnet_scenario::Options {
         seed: Some(seed),
         backend,
+        chains: &trialnet_chains::BUILTIN,
     }
 }
 

@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use trialnet_chain::rpc::ClientFactory;
-use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{
     BoxFuture, ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Pods, ProcessOp,
     Stressors, Teardown, Volumes, unsupported,
@@ -25,6 +23,8 @@ use trialnet_model::record::process::{
 };
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::{Ms, NodeName, Removal, Stress};
+use trialnet_rpc::ClientFactory;
+use trialnet_rpc::endpoint::Endpoint;
 
 use crate::replicas::client::ReplicaClient;
 use crate::rpc::Rpc;

@@ -1,7 +1,7 @@
 //! The in-memory test double: a backend without processes, for testing the engine, the judge and teardown.
 //!
 //! It simulates nodes, links and one chain that grows while a quorum is connected. It serves each node's RPC in process
-//! ([`NodeClient`](trialnet_chain::rpc::NodeClient)), so that the observer and the probes work as usual, in tokio's
+//! ([`NodeClient`](trialnet_rpc::NodeClient)), so that the observer and the probes work as usual, in tokio's
 //! virtual time and without I/O. Tests can make it misapply faults ([`Tamper`]) or crash a node, to check that this is
 //! detected.
 //!

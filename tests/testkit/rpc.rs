@@ -6,15 +6,14 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, try_join_all};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep_until};
-use trialnet_chain::rpc::BlockTxs;
-use trialnet_chain::rpc::{
-    Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Participants, Peers, RpcError, Status,
-    Validator, ValidatorSet,
-};
 use trialnet_model::Ms;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::{Header, RpcFailure};
 use trialnet_model::series::BuiltinSeries;
+use trialnet_rpc::{
+    BlockTxs, Committed, Connection, Leader, MAX_HEADERS, Misbehavior, NodeClient, Participants, Peers, RpcError,
+    Status, Validator, ValidatorSet,
+};
 
 use crate::world::MemoryNode;
 use crate::{Degradation, Memory, NodeDefect, Request, Tamper};

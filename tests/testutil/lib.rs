@@ -6,6 +6,7 @@
 
 mod relay;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::mpsc;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use tokio::net::TcpSocket;
 use trialnet_model::Ms;
+use trialnet_model::definition::spec::NodeAddresses;
 
 pub use crate::relay::Relay;
 
@@ -64,4 +66,27 @@ pub fn state_dir() -> PathBuf {
         static PARENT: tempfile::TempDir = tempfile::tempdir().unwrap();
     }
     PARENT.with(|parent| parent.path().join("state"))
+}
+
+/// Returns the addresses of a node without ports and volumes.
+#[must_use]
+pub fn node_addresses(ip: std::net::IpAddr, host: &str) -> NodeAddresses {
+    NodeAddresses {
+        ip,
+        host: host.to_owned(),
+        ports: BTreeMap::new(),
+        advertised: BTreeMap::new(),
+        volumes: BTreeMap::new(),
+    }
+}
+
+/// Starts a test server that passes every request to `handler`.
+pub async fn serve<T: 'static>(handler: impl axum::handler::Handler<T, ()>) -> std::net::SocketAddr {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("a port is free");
+    let address = listener.local_addr().expect("the listener is bound");
+    let server = axum::Router::new().fallback(handler);
+    tokio::spawn(async move { axum::serve(listener, server).await });
+    address
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
-use trialnet_chain::tasks;
+use trialnet_tasks as tasks;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 

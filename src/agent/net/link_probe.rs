@@ -8,11 +8,11 @@ use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
-use trialnet_chain::tasks;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions};
 use trialnet_model::record::traffic::Socket;
+use trialnet_tasks as tasks;
 
 use super::proxy::connect;
 

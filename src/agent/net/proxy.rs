@@ -30,11 +30,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkShape, STREAM_HEADERS, TYPICAL_MTU, rate_burst, rate_queue, wire_size};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
+use trialnet_tasks as tasks;
 
 pub(crate) use self::advertised::OnRefusal;
 use crate::supervise::protocol::SpecLink;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
-use trialnet_chain::tasks::join_all;
+use trialnet_tasks::join_all;
 
 /// Timeout for a DNS lookup, and for each connection.
 const TIMEOUT: Duration = Duration::from_millis(1500);

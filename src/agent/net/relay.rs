@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use trialnet_chain::tasks;
+use trialnet_tasks as tasks;
 
 /// How long the relay keeps the socket for a UDP client that neither sends nor receives.
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -21,7 +21,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _,
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks;
+use trialnet_tasks as tasks;
 
 /// How many unread bytes the receiving end buffers for each stream.
 const STREAM_WINDOW: u32 = 1 << 20;

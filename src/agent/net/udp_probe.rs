@@ -17,10 +17,11 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks::{self, try_join_all};
 use trialnet_model::Ms;
 use trialnet_model::fault::link::ProbeBurst;
 use trialnet_model::sync::lock;
+use trialnet_tasks as tasks;
+use trialnet_tasks::try_join_all;
 
 /// The prefix of every probe datagram. The number of its sender (2 bytes) and its sequence number (4 bytes) follow.
 const MAGIC: &[u8; 8] = b"trialnet";

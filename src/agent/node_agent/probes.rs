@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, timeout_at};
-use trialnet_chain::tasks::join_all;
 use trialnet_model::Ms;
 use trialnet_model::record::process::ExecutionState;
+use trialnet_tasks::join_all;
 
 use super::pods;
 use super::protocol::{ConnectionReport, OpenConnection};

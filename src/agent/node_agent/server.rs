@@ -12,9 +12,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use trialnet_chain::tasks;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_tasks as tasks;
 
 use super::access::{Access, Granted};
 use super::delays::{self, Delays};

@@ -21,11 +21,11 @@ use std::process::ExitCode;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
-use trialnet_chain::tasks;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkProbeOptions};
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::{Ms, StopLimits};
+use trialnet_tasks as tasks;
 
 use self::platform::Container;
 use super::node::{Exit, Node};

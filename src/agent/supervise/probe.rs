@@ -9,11 +9,11 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use trialnet_chain::tasks;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::volume::Writable;
 use trialnet_model::record::process::ExecutionState;
+use trialnet_tasks as tasks;
 
 use super::protocol::{ProcessState, SocketReport, SpecLink};
 use crate::data::corrupt;

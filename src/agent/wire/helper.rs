@@ -9,10 +9,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::tasks;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::process::ExecutionState;
+use trialnet_tasks as tasks;
 
 use super::{Client, Connection, Error, decode};
 use crate::process::process_group;

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio_util::codec::LinesCodec;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use trialnet_chain::tasks;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_tasks as tasks;
 
 use super::{Call, Connection, Error, MAX_LINE, Message, Outbox, VERSION, encode, parse};
 

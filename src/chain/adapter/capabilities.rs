@@ -9,13 +9,12 @@ use trialnet_model::plan::command::Exec;
 use trialnet_model::plan::ibc::{ChannelEscrow, PacketState, Transfer};
 use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::plan::upgrade::Proposal;
+use trialnet_model::random::SeededRng;
 use trialnet_model::record::Record;
 use trialnet_model::{KeySeed, Load, Ms, Network, NodeName, Plan};
+use trialnet_rpc::{BatchFuture, Rpc, RpcFuture};
 
-use crate::random::SeededRng;
-use crate::rpc::BatchFuture;
-use crate::rpc::Rpc;
-use crate::{ConfigProblem, JobOutputs, PathError, RpcFuture, ValidatorKey};
+use crate::{ConfigProblem, JobOutputs, PathError, ValidatorKey};
 
 /// The optional capabilities of a chain.
 #[derive(Clone, Copy, Default)]

@@ -85,7 +85,7 @@ pub struct NodeCost {
 
 impl ChainInfo {
     /// Creates a `ChainInfo` without a definition file and optional features.
-    pub(crate) const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
+    pub const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
         Self {
             name,
             description,

@@ -7,8 +7,6 @@ use crate::HOME;
 
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";
-/// The name of the node's port that serves Ethereum's Beacon API.
-pub const BEACON: &str = "beacon";
 /// The name of the node's port that its peers connect to.
 pub const P2P: &str = "p2p";
 

@@ -3,8 +3,8 @@
 use trialnet_model::Plan;
 use trialnet_model::definition::spec::{NodeSpec, WritePolicy};
 use trialnet_model::plan::data::Conversion;
+use trialnet_template::Variables;
 
-use crate::template::Variables;
 use crate::{Chain, ChainError, RPC};
 
 /// Adds `operator`, if the chain has one, to the `variables` of the `node` that converts.
@@ -28,7 +28,7 @@ pub fn start_with_conversion(
     spec: &mut NodeSpec,
 ) -> Result<(), ChainError> {
     let args = conversion_variables(chain, plan, node, variables).render_args(args);
-    let args = args.map_err(|error| error.of("data.convert"))?;
+    let args = args.map_err(|error| ChainError::of_template("data.convert", &error))?;
     for component in &mut spec.components {
         if component.ports.iter().any(|port| port == RPC) {
             component.args.clone_from(&args);

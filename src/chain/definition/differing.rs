@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use trialnet_model::random::SeededRng;
 use trialnet_model::{Network, Node, Plan};
 
-use crate::random::SeededRng;
 use crate::{Chain, JobOutputs};
 
 /// Returns whether [`draw_settings`] has anything to draw from.

@@ -1,6 +1,6 @@
 //! Applies a scenario's genesis file and fields to a JSON genesis, especially to CometBFT's `genesis.json`.
 
-pub(crate) mod file_check;
+pub mod file_check;
 pub(crate) mod outline;
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use trialnet_model::files::text::{self, MAX_TEMPLATE};
 use super::path::{self, PathError};
 
 /// The prefix of the configuration keys that set fields of `genesis.json`.
-pub(crate) const PREFIX: &str = "genesis.";
+pub const PREFIX: &str = "genesis.";
 
 const INITIAL_HEIGHT: &str = "genesis.initial_height";
 
@@ -23,7 +23,7 @@ const INITIAL_HEIGHT: &str = "genesis.initial_height";
 const MAX_INITIAL_HEIGHT: u64 = 1 << 52;
 
 /// Returns the height of the first block, or `None` if `genesis.initial_height` has an invalid value.
-pub(crate) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
+pub fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
     let height = match config.get(INITIAL_HEIGHT) {
         None => 1,
         Some(Value::String(text)) => text.parse().ok()?,
@@ -37,7 +37,7 @@ pub(crate) fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
 ///
 /// # Errors
 /// If it is not a JSON object, or has a number that would change when the document is written again.
-pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
+pub fn parse(text: &[u8]) -> Result<Value, String> {
     let document = serde_json::from_slice(text).map_err(|error| format!("it is not a JSON object: {error}"));
     let document = Value::Object(document?);
     match find_float(&document, 1e18) {
@@ -58,14 +58,14 @@ fn find_float(value: &Value, min: f64) -> Option<f64> {
 }
 
 /// Returns the [`outline`] of the scenario's genesis file; `null` if it has none.
-pub(crate) fn scenario_file(network: &Network) -> Value {
+pub fn scenario_file(network: &Network) -> Value {
     let text = network.overrides.genesis_file.as_deref();
     text.and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
 }
 
 /// Stores the [`outline`] of the CometBFT genesis at `path` in `network`, and returns it.
-pub(crate) fn load(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
+pub fn load(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
     let file = load_outline(path, network, filter)?;
     file_check::COMETBFT.check(&file)?;
     Ok(file)
@@ -96,7 +96,7 @@ pub fn import_genesis_template(path: &Path, network: &mut Network) -> Result<(),
 }
 
 /// Returns the text of a genesis file of at most `limit` bytes. Of a response of `/genesis`, returns the genesis.
-pub(crate) fn read_text(path: &Path, limit: u64) -> Result<String, String> {
+pub fn read_text(path: &Path, limit: u64) -> Result<String, String> {
     let text = text::read(path, limit).map_err(|error| error.to_string())?;
     if text.trim().is_empty() {
         return Err("the file is empty".to_owned());
@@ -118,7 +118,7 @@ fn find_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Returns whether the field at the dotted `path` may be new to the genesis of `network`.
-pub(crate) fn may_add_field(network: &Network, path: &str) -> bool {
+pub fn may_add_field(network: &Network, path: &str) -> bool {
     // The fields of a saved state have already made its chain.
     network.data.from.is_some() || network.overrides.added_genesis_fields.contains(path)
 }
@@ -144,7 +144,7 @@ pub(super) fn unknown_field(document: &Value, path: &str, key: &str) -> PathErro
 }
 
 /// Copies the chain ID and the initial height of a genesis `file` to `network`, unless it already sets them.
-pub(crate) fn import(file: &Value, network: &mut Network) {
+pub fn import(file: &Value, network: &mut Network) {
     let fields = ["chain_id", "initial_height"].into_iter();
     for (field, value) in fields.filter_map(|field| Some((field, file.get(field)?.clone()))) {
         if field != "chain_id" || network.overrides.chain_id.is_none() {
@@ -157,7 +157,7 @@ pub(crate) fn import(file: &Value, network: &mut Network) {
 }
 
 /// Copies the time, the consensus parameters and the application's state from a genesis `file` to `document`.
-pub(crate) fn merge_file(document: &mut Value, mut file: Value) {
+pub fn merge_file(document: &mut Value, mut file: Value) {
     for (from, to) in [
         ("/genesis_time", "genesis_time"),
         ("/consensus_params", "consensus_params"),
@@ -187,7 +187,7 @@ pub(super) fn set_field(document: &mut Value, path: &str, value: &Value) -> Resu
 ///
 /// A node would silently ignore a misspelled field. A path must therefore exist in `document` or in `optional`, which
 /// lists the valid fields that `document` omits, unless `may_add` accepts it.
-pub(crate) fn apply(
+pub fn apply(
     document: &mut Value,
     optional: &Value,
     config: &BTreeMap<String, Value>,
@@ -205,7 +205,7 @@ pub(crate) fn apply(
 }
 
 /// Returns whether the dotted `path` is in the state of the application.
-pub(crate) fn is_in_app_state(path: &str) -> bool {
+pub fn is_in_app_state(path: &str) -> bool {
     path.split('.').next() == Some("app_state")
 }
 

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use trialnet_model::files::text;
 use trialnet_model::format_size;
 use trialnet_model::plan::secrets;
-
-use crate::template::TemplateError;
+use trialnet_template::TemplateError;
 
 /// The most bytes that one path may hold. They are kept in memory, so that they can be restored after a wipe.
 pub const MAX_SIZE: u64 = 64 << 20;

@@ -6,11 +6,12 @@ use std::path::Path;
 use trialnet_model::definition::spec::{Addresses, File, Job, JobOutput, WritePolicy};
 use trialnet_model::definition::{self, Definition};
 use trialnet_model::{Node, Plan};
+use trialnet_template::{PLACEHOLDER, TemplateError, Variables};
 
 use super::program::{resolve_job, with_program};
 use super::{file, host_files, render_env, render_files};
 use crate::definition::overrides;
-use crate::template::{NetworkVariables, PLACEHOLDER, TemplateError, Variables};
+use crate::variables::NetworkVariables;
 use crate::{Chain, ChainError, HOME, JobOutputs};
 
 /// File contents by relative path.
@@ -98,7 +99,7 @@ fn build_job(
     let node = &nodes[node_index];
     let (program, user) = resolve_job(chain, plan, node, definition, job)?;
     let variables = with_program(job_variables(network, index), &program);
-    let failed = |error: TemplateError| error.of(&subject);
+    let failed = |error: TemplateError| ChainError::of_template(&subject, &error);
     let mut inputs = collect_inputs(&job.inputs, &variables, outputs, &subject)?;
     inputs.retain(|path, _| !job.files.contains_key(path));
     let mut files = render_files(&job.files, &variables).map_err(failed)?;
@@ -154,9 +155,13 @@ fn collect_inputs(
 ) -> Result<Contents, ChainError> {
     let mut contents = Contents::new();
     for template in inputs {
-        let input = variables.render(template).map_err(|error| error.of(subject))?;
+        let input = variables
+            .render(template)
+            .map_err(|error| ChainError::of_template(subject, &error))?;
         if template.starts_with('/') {
-            contents.extend(host_files::read_files(Path::new(&input)).map_err(|error| error.of(subject))?);
+            contents.extend(
+                host_files::read_files(Path::new(&input)).map_err(|error| ChainError::of_template(subject, &error))?,
+            );
             continue;
         }
         let (job, directory) = input.split_once('/').unwrap_or((input.as_str(), ""));

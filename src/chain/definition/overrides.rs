@@ -6,11 +6,11 @@ use serde_json::Value;
 use trialnet_model::definition::spec::{File, NodeSpec};
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Network, Node, Plan};
+use trialnet_template::{PLACEHOLDER, TemplateError, Variables};
 
 use crate::definition::genesis::{self, file_check};
 use crate::definition::render::json_file;
 use crate::definition::{path, render_files};
-use crate::template::{PLACEHOLDER, TemplateError, Variables};
 use crate::{Chain, ChainError, HOME, PathError, RPC};
 
 /// Adds `settings` to the component that serves RPC. A file replaces a generated one at the same path.
@@ -83,7 +83,7 @@ pub(crate) fn edit_genesis(genesis: &mut File, plan: &Plan, variables: &Variable
         Err(GenesisProblem::File(reason)) => return Err(failed(format!("cannot use `genesis.from`: {reason}"))),
         Err(GenesisProblem::NotJson(reason)) => return Err(failed(format!("{}: {reason}", genesis.path.display()))),
         Err(GenesisProblem::Field(error)) => return Err(failed(error.to_string())),
-        Err(GenesisProblem::Template(error)) => return Err(error.of("the genesis")),
+        Err(GenesisProblem::Template(error)) => return Err(ChainError::of_template("the genesis", &error)),
     }
     Ok(())
 }
@@ -193,4 +193,27 @@ pub(crate) fn expand_genesis(specs: &mut [NodeSpec], plan: &Plan, scratch: Optio
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use serde_json::json;
+    use trialnet_samples::{plan, render};
+
+    use super::*;
+
+    #[test]
+    fn a_generated_genesis_is_replaced_and_edited() {
+        let mut plan = plan("devnode", 1, 0);
+        let mut spec = render(&plan).unwrap().nodes.remove(0);
+        plan.network.overrides.genesis_file = Some(r#"{ "id": "{{ id }}", "limit": "1" }"#.into());
+        (plan.network.overrides.genesis_fields).insert("limit".into(), json!(2));
+        let variables = Variables::default().with("id", &json!("x"));
+        let error = apply_genesis(&mut spec, "genesis.json", &plan, &variables).unwrap_err();
+        assert!(error.reason.contains("not a genesis of this chain"), "{error}");
+        find_file(&mut spec, Path::new("genesis.json")).unwrap().content = r#"{ "id": "old" }"#.into();
+        apply_genesis(&mut spec, "genesis.json", &plan, &variables).unwrap();
+        let file = find_file(&mut spec, Path::new("genesis.json")).unwrap();
+        let genesis: Value = serde_json::from_slice(file.content.inline_bytes()).unwrap();
+        assert_eq!(genesis, json!({ "id": "x", "limit": "2" }));
+        apply_genesis(&mut spec, "missing.json", &plan, &variables).unwrap_err();
+        genesis::parse(br#"{ "balance": 1000000000000000000000001 }"#).unwrap_err();
+    }
+}

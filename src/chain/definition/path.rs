@@ -1,11 +1,9 @@
 //! Dotted paths into genesis and configuration documents, such as `gov.min_deposit.0.amount`.
 
 use serde_json::{Map, Value};
+use trialnet_template::MAX_SEGMENTS;
 
 use crate::definition::genesis::outline::is_reference;
-
-/// The most segments in a path. Documents are serialized and dropped recursively, so their depth needs a bound.
-pub(crate) const MAX_SEGMENTS: usize = 32;
 
 /// A dotted configuration key that cannot be set in the file that it addresses, such as `genesis.json`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +20,7 @@ pub struct PathError {
 
 impl PathError {
     /// Creates an error for a `key` that is invalid for a `reason` other than a missing list.
-    pub(crate) fn invalid(key: &str, reason: impl Into<String>) -> Self {
+    pub fn invalid(key: &str, reason: impl Into<String>) -> Self {
         Self {
             key: key.to_owned(),
             reason: reason.into(),
@@ -32,7 +30,7 @@ impl PathError {
 }
 
 /// Returns the value at `path`, if there is one.
-pub(crate) fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
+pub fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(document, |value, segment| match value {
         Value::Array(list) => list.get(index(segment)?),
         _ => value.get(segment),
@@ -44,7 +42,7 @@ pub(crate) fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
 ///
 /// # Errors
 /// If the path is malformed, has an index that is out of range, or continues into a string, number or boolean.
-pub(crate) fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Result<&'a mut Value, PathError> {
+pub fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Result<&'a mut Value, PathError> {
     let invalid = |reason: String| PathError::invalid(key, reason);
     let segments: Vec<&str> = key.trim_prefix(prefix).split('.').collect();
     if segments.len() > MAX_SEGMENTS {

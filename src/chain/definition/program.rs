@@ -7,8 +7,8 @@ use trialnet_model::definition::{Component, Definition, Executable, Job};
 use trialnet_model::plan::binary::split_version;
 use trialnet_model::plan::service::Service;
 use trialnet_model::{Capability, Node, Plan};
+use trialnet_template::Variables;
 
-use crate::template::Variables;
 use crate::{Chain, ChainError};
 
 /// The programs of a node, each with a display name.
@@ -100,7 +100,11 @@ pub(super) fn resolve_component(
                 *hint = describe_installation(chain, node, &resolved.executable)?;
             }
             for prefix in chain.info().unset_env {
-                unset_env.push(variables.render(prefix).map_err(|error| error.of(&node.name))?);
+                unset_env.push(
+                    variables
+                        .render(prefix)
+                        .map_err(|error| ChainError::of_template(&node.name, &error))?,
+                );
             }
         } else if chain.info().is_declarative
             && !is_downloaded

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::{Node, Plan, Role};
+use trialnet_template::TemplateError;
 
 use crate::{ConfigProblem, PathError};
 
@@ -20,14 +21,24 @@ pub struct ChainError {
 }
 
 impl ChainError {
-    pub(crate) fn new(subject: impl Display, reason: impl Display) -> Self {
+    /// Creates the error "cannot render `subject`: `reason`".
+    pub fn new(subject: impl Display, reason: impl Display) -> Self {
         Self {
             subject: subject.to_string(),
             reason: reason.to_string(),
         }
     }
 
-    pub(crate) fn of_config(node: &Node, reason: impl Display) -> Self {
+    /// Returns the error for a template of `subject`, the node or job that was being rendered.
+    pub(crate) fn of_template(subject: &str, error: &TemplateError) -> Self {
+        match error.line.as_str() {
+            "" => Self::new(subject, error),
+            line => Self::new(subject, format!("{error} in `{line}`")),
+        }
+    }
+
+    /// Creates an error in the configuration of a node.
+    pub fn of_config(node: &Node, reason: impl Display) -> Self {
         Self::new(format!("the configuration of {}", node.name), reason)
     }
 }
@@ -40,7 +51,7 @@ impl From<PathError> for ChainError {
 
 /// Returns a node's configuration keys, which override the network's. `convert` validates each key and returns its
 /// value in the node's file, or `None` if the key does not belong there.
-pub(crate) fn node_settings<'a, T>(
+pub fn node_settings<'a, T>(
     plan: &'a Plan,
     node: &'a Node,
     convert: impl Fn(&str, &Value) -> Result<Option<T>, ConfigProblem>,
@@ -74,9 +85,18 @@ pub fn chain_id(plan: &Plan) -> String {
 /// The name of the template variable that holds the numeric chain ID, for which transactions are signed.
 pub const NETWORK_ID: &str = "network_id";
 
+/// Checks the `chain_id` of a scenario whose chain uses it as [`NETWORK_ID`].
+///
+/// # Errors
+/// A description of the valid IDs, if `id` is not one.
+pub fn check_network_id(id: &str) -> Result<(), &'static str> {
+    let is_valid = id.parse::<u64>().is_ok_and(|id| (1..1 << 53).contains(&id));
+    is_valid.ok_or("use a positive number, such as \"1337\"")
+}
+
 /// Returns the number that nodes use as both chain ID and network ID. Unless the scenario sets it, it is derived from
 /// the scenario name and the seed, and lies in a range that avoids public networks.
-pub(crate) fn network_id(plan: &Plan) -> u64 {
+pub fn network_id(plan: &Plan) -> u64 {
     if let Ok(given) = chain_id(plan).parse() {
         return given;
     }
@@ -87,18 +107,18 @@ pub(crate) fn network_id(plan: &Plan) -> u64 {
 
 /// The `genesis_time` of every generated genesis. It is fixed so that the files are deterministic, and in the past
 /// because nodes would wait for a future time. Only the first block has this time; later blocks have the real time.
-pub(crate) const GENESIS_TIME: &str = "2025-01-01T00:00:00Z";
+pub const GENESIS_TIME: &str = "2025-01-01T00:00:00Z";
 
 /// The volume that holds a node's home directory. Every node has it.
 pub const HOME: &str = "home";
 
 /// Serializes a value as a pretty-printed JSON file.
-pub(crate) fn json_file(value: &Value) -> String {
+pub fn json_file(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
 /// Returns the validators in the genesis.
-pub(crate) fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
+pub fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
     let validator = |node: &&Node| node.role == Role::Validator && node.power > 0;
     plan.genesis_plan().network.nodes.iter().filter(validator)
 }

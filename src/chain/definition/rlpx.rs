@@ -17,7 +17,7 @@ const ECIES_OVERHEAD: usize = 65 + 16 + 32;
 
 /// Builds the first message of an RLPx handshake with `node`, so that a connectivity probe gets a response from the
 /// node's P2P port. The message is signed with a key that no node has.
-pub(crate) fn auth(seed: KeySeed, node: &str) -> Vec<u8> {
+pub fn auth(seed: KeySeed, node: &str) -> Vec<u8> {
     let target = Key::derive(seed, Purpose::Node, node);
     let own = |what: &str| Key::derive(seed, Purpose::Account, &format!("{what} at {node}"));
     let (initiator, session, ephemeral) = (own("initiator"), own("session"), own("cover"));

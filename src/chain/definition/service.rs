@@ -3,9 +3,9 @@
 use trialnet_model::definition::spec::{NodeSpec, WritePolicy};
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::service::{Service, ServiceStart};
+use trialnet_template::{TemplateError, Variables};
 
 use crate::definition::{render_component, render_files, service_program};
-use crate::template::{TemplateError, Variables};
 use crate::{ChainError, HOME, NodeLayout};
 
 /// The definitions that a service can name in `extends`, as (name, TOML text).
@@ -73,5 +73,5 @@ pub(crate) fn render_initial(service: &Service, variables: &Variables) -> Result
         blank.files.clear();
         rendered = render_service(&blank, variables);
     }
-    rendered.map_err(|error| error.of(&service.name))
+    rendered.map_err(|error| ChainError::of_template(&service.name, &error))
 }

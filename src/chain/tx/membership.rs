@@ -48,7 +48,7 @@ pub fn power_tx(
 ///
 /// Nodes reject a transaction that they have seen recently. If the plan repeats a change, the power therefore gets one
 /// leading zero per repetition, which makes the bytes unique without changing the value.
-pub(crate) fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey) -> Vec<u8> {
+pub fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey) -> Vec<u8> {
     let PowerChange { validator, power } = change;
     let before = (plan.power_changes())
         .take_while(|(step, ..)| !has_action_id(step, id))
@@ -59,7 +59,7 @@ pub(crate) fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChan
 
 /// Returns whether `step` is the transaction or validator change with this action ID. Unlike `Step::id`, the action ID
 /// is always set.
-pub(crate) fn has_action_id(step: &Step, id: &str) -> bool {
+pub fn has_action_id(step: &Step, id: &str) -> bool {
     match &step.action {
         Action::Tx(tx) => tx.id == id,
         Action::Membership(membership) => membership.id == id,

@@ -3,13 +3,12 @@
 use std::ops::RangeInclusive;
 
 use trialnet_model::Plan;
-
-use crate::rpc::{Rpc, RpcFuture};
+use trialnet_rpc::{Rpc, RpcFuture};
 
 /// The kind of checked load that a network supports.
 #[derive(Clone, Copy)]
 pub enum Workload {
-    /// Transactions of the form `KEY=VALUE`, which [`NodeClient::read_key`](crate::rpc::NodeClient::read_key) reads.
+    /// Transactions of the form `KEY=VALUE`, which [`NodeClient::read_key`](trialnet_rpc::NodeClient::read_key) reads.
     Writes,
     /// Transfers between accounts.
     Transfers(&'static dyn Bank),

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, Subcommand, ValueHint};
-use trialnet_chain::template::Variables;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::quorum::ConsensusModel;
@@ -20,6 +19,7 @@ use trialnet_report::finding;
 use trialnet_report::run_dir::{default_path, relative_path};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Severity};
+use trialnet_template::Variables;
 
 use self::queries::QueryWatcher;
 use super::context::Context;

@@ -82,7 +82,11 @@ fn describe_key(key: &Key, width: usize) -> String {
         )
     });
     sections.extend(format_section("Keys", &children.collect_vec(), width));
-    sections.extend(format_section("Values", &key.keywords, width));
+    sections.extend(format_section(
+        "Values",
+        &key.keywords(trialnet_chains::Registry::current()),
+        width,
+    ));
     if is_step_key {
         sections.extend(format_section("Mechanism", &describe_mechanism(key.name()), width));
     }

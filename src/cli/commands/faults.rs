@@ -38,7 +38,8 @@ pub(crate) struct FaultsArgs {
 
 /// Returns the entries of the listing. Building them validates an example of each fault.
 fn catalog() -> &'static [FaultEntry] {
-    static ENTRIES: LazyLock<Vec<FaultEntry>> = LazyLock::new(fault_catalog::entries);
+    static ENTRIES: LazyLock<Vec<FaultEntry>> =
+        LazyLock::new(|| fault_catalog::entries(trialnet_chains::Registry::current()));
     &ENTRIES
 }
 
@@ -284,7 +285,7 @@ mod tests {
 
     #[test]
     fn every_fault_of_the_language_is_listed() {
-        let schema = trialnet_scenario::schema();
+        let schema = trialnet_scenario::schema(&trialnet_chains::BUILTIN);
         let steps = schema["$defs"]["Step"]["properties"].as_object().unwrap();
         let is_fault = |key: &&String| !NON_FAULT_KEYS.contains(&key.as_str());
         for key in steps.keys().filter(is_fault) {

@@ -41,7 +41,7 @@ pub fn select(paths: &[PathBuf]) -> Result<Selection> {
     // A pipe can be read only once.
     let regular = files.iter().filter(|file| file.is_file());
     let bases: BTreeSet<PathBuf> = regular
-        .flat_map(|file| trialnet_scenario::incomplete_bases(file))
+        .flat_map(|file| trialnet_scenario::incomplete_bases(file, trialnet_chains::Registry::current()))
         .collect();
     for file in files.into_iter().unique() {
         if file.canonicalize().is_ok_and(|real| bases.contains(&real)) {

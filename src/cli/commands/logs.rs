@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 use itertools::Itertools;
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::{env, list};
 use trialnet_report::logs::LogIndex;
 use trialnet_report::run_dir::{LATEST, PLAN, network_path};
 use trialnet_report::stored_run::StoredRun;
 use trialnet_report::suite;
+use trialnet_tasks::try_join_all;
 
 use super::context::Context;
 use crate::control::RunHandle;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, CommandFactory, ValueHint};
-use trialnet_chain::Registry;
+use trialnet_chains::Registry;
 use trialnet_model::error::with_causes;
 use trialnet_report::run_dir::{HOME, RunDirError, create_git_ignored};
 use trialnet_report::ui::{Ui, paint};
@@ -32,8 +32,14 @@ pub(crate) struct InitArgs {
 fn template_parser() -> impl TypedValueParser<Value = &'static str> {
     let chains = Registry::current().chains().map(|chain| chain.info());
     let with_template = chains.filter(|info| info.template.is_some());
-    PossibleValuesParser::new(with_template.map(|info| PossibleValue::new(info.name).help(info.description)))
-        .map(|name| trialnet_chain::chain_by_name(&name).info().template.unwrap_or_default())
+    PossibleValuesParser::new(with_template.map(|info| PossibleValue::new(info.name).help(info.description))).map(
+        |name| {
+            trialnet_chains::chain_by_name(&name)
+                .info()
+                .template
+                .unwrap_or_default()
+        },
+    )
 }
 
 #[derive(Clone, Debug, Args)]
@@ -60,7 +66,7 @@ pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
     } else if args.control {
         crate::control::api::schema()
     } else {
-        trialnet_scenario::editor_schema()
+        trialnet_scenario::editor_schema(Registry::current())
     };
     print_json(ui, &schema);
     Ok(exit::PASSED)
@@ -84,7 +90,7 @@ pub(super) fn init(args: &InitArgs, ui: &Ui) -> Result {
 
 fn write_schema(dir: &Path) -> std::result::Result<(), RunDirError> {
     create_git_ignored(dir)?;
-    let schema = format!("{:#}\n", trialnet_scenario::editor_schema());
+    let schema = format!("{:#}\n", trialnet_scenario::editor_schema(Registry::current()));
     Ok(fs_err::write(dir.join(SCHEMA_FILE), schema)?)
 }
 

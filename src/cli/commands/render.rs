@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
 use itertools::Itertools as _;
-use trialnet_chain::chain_by_name;
+use trialnet_chains::chain_by_name;
 use trialnet_kubernetes::api::Manifest;
 use trialnet_kubernetes::credentials::Credentials;
 use trialnet_kubernetes::image::Platform;
@@ -167,7 +167,12 @@ pub struct PodImages {
 impl PodImages {
     /// Chooses the images as a run on this `platform` would, without loading them. `exe` is the trialnet binary.
     pub(super) fn choose(plan: &Plan, specs: &[NodeSpec], platform: Platform, exe: &Path) -> Result<Self, InfraError> {
-        let mut images = Images::new(&plan.kubernetes, platform, exe)?;
+        let mut images = Images::new(
+            &plan.kubernetes,
+            platform,
+            exe,
+            trialnet_chains::Registry::current().has_own_chains(),
+        )?;
         Ok(Self {
             components: images.choose(specs)?,
             own: images.agent,

@@ -12,7 +12,6 @@ use futures::FutureExt as _;
 use serde_json::json;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
-use trialnet_chain::tasks;
 use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::Verdict;
@@ -26,6 +25,7 @@ use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{markdown, repeated};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
+use trialnet_tasks as tasks;
 
 use super::context::{Context, print_json};
 use super::options::{Backend, ClusterArgs, CreateArg};

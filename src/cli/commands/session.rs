@@ -9,7 +9,6 @@ use std::time::Duration;
 use clap::{Args, ValueHint};
 use futures::StreamExt as _;
 use trialnet_agent::process::process_table::ProcessId;
-use trialnet_chain::saved_state::StateDir;
 use trialnet_model::error::BoxError;
 use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;
@@ -19,6 +18,7 @@ use trialnet_report::run_dir::{relative_path, short_path};
 use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::script::{PreparedNodes, PreparedResource, to_session};
+use trialnet_state::StateDir;
 
 use super::context::{Context, print_json};
 use super::options::{Backend, ClusterArgs};

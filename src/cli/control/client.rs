@@ -10,9 +10,9 @@ use reqwest::{RequestBuilder, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use trialnet_agent::registry;
-use trialnet_chain::tasks::join_all;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::{env, json};
+use trialnet_tasks::join_all;
 
 use super::api::{
     Account, ControlError, Endpoints, ExecRequest, ExecResult, FinishRequest, FinishResult, HealRequest, HealResult,
@@ -35,8 +35,8 @@ pub struct RunHandle {
 impl RunHandle {
     /// Connects to the control socket of a run.
     pub async fn connect(socket: &Path) -> Result<Self, ControlError> {
-        let http = trialnet_chain::rpc::unix_http_client(socket)
-            .context(InfraCode::Control, "cannot create an HTTP client")?;
+        let http =
+            trialnet_rpc::unix_http_client(socket).context(InfraCode::Control, "cannot create an HTTP client")?;
         let info = read_json(http.get(url("run")).timeout(CONNECT_TIMEOUT))
             .await
             .map_err(|error| ControlError {

@@ -7,7 +7,6 @@ use itertools::Itertools as _;
 use serde_json::json;
 use tokio::sync::{SetOnce, broadcast};
 use tokio::time::Instant;
-use trialnet_chain::tasks;
 use trialnet_engine::Control;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::record::Event;
@@ -18,6 +17,7 @@ use trialnet_report::run_dir::{REPLAY, SCENARIO};
 use trialnet_report::{finding, summary};
 use trialnet_scenario::script::{Draft, Script};
 use trialnet_scenario::{LoadedScenario, Options, RenderStyle, Severity};
+use trialnet_tasks as tasks;
 
 use super::api::{
     ControlError, FinishRequest, FinishResult, HealRequest, HealResult, RunEvent, RunInfo, Stage, Status, StepRequest,

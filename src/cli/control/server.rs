@@ -21,10 +21,10 @@ use tokio::net::UnixListener;
 use tokio::net::unix::UCred;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::plan::secrets;
 use trialnet_model::record::json_line;
+use trialnet_tasks as tasks;
 
 use super::api::ControlError;
 use super::live_run::{LiveRun, Sender};

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
-use trialnet_chain::{RPC, chain_by_name, chain_id, describe_accounts};
+use trialnet_chain::{RPC, chain_id, describe_accounts};
+use trialnet_chains::chain_by_name;
 use trialnet_engine::{Inspector, NodeSnapshot};
 use trialnet_model::error::InfraCode;
 use trialnet_model::plan::command::Exit;

@@ -108,7 +108,7 @@ async fn merge_results(job: &mut WorkerJob, spec: &WorkerSpec, store: &Store, li
 
 /// Returns the programs of the versions and services of a plan.
 pub(super) fn list_programs(plan: &Plan) -> Vec<Program> {
-    let versions = trialnet_chain::chain_by_name(&plan.network.chain).plan_programs(plan);
+    let versions = trialnet_chains::chain_by_name(&plan.network.chain).plan_programs(plan);
     let named = versions.into_iter().flat_map(|(_, programs)| programs).flatten();
     named.map(|(_, program)| program).collect()
 }

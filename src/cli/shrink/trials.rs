@@ -4,10 +4,10 @@ use std::path::Path;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use trialnet_chain::tasks;
 use trialnet_engine::Cancel;
 use trialnet_model::record::Event;
 use trialnet_scenario::LoadedScenario;
+use trialnet_tasks as tasks;
 
 use crate::error::{CommandError, Result};
 use crate::exit;

@@ -10,10 +10,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trialnet_chain::observe::stream::StreamEvent;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::Record;
+use trialnet_observer::stream::StreamEvent;
 
 use super::{Call, Dispatcher};
 

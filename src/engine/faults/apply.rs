@@ -5,8 +5,6 @@
 
 use std::sync::Arc;
 
-use trialnet_chain::rpc::RpcError;
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
@@ -19,6 +17,8 @@ use trialnet_model::{
     DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, PORT_FORWARD_TIMEOUT, Plan, ProcessAction, StopLimits,
     VolumeCondition,
 };
+use trialnet_rpc::RpcError;
+use trialnet_tasks::try_join_all;
 
 use super::FaultController;
 use super::desired::{DesiredNode, DesiredRunState, DesiredState};

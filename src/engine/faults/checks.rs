@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::fault::clock::{ClockSkew, SKEW_VERIFY_TIMEOUT};
 use trialnet_model::fault::disk::DiskFault;
 use trialnet_model::fault::dns::DnsFault;
@@ -13,6 +12,7 @@ use trialnet_model::{
     Capability, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
     ProcessAction, Stress, VolumeCondition,
 };
+use trialnet_tasks::try_join_all;
 
 use super::FaultController;
 use super::desired::{DesiredNode, DesiredState, directions};

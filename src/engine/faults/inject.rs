@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use trialnet_chain::tasks::{join_all, try_join_all};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::process::{ExecutionState, NodeState};
 use trialnet_model::record::{FaultState, NodeEvent};
 use trialnet_model::sync::lock;
 use trialnet_model::{App, Disruption, Fault, Ms, Network, NodeName, OnRestart, ProcessAction, REMOVAL_TIME, Removal};
+use trialnet_tasks::{join_all, try_join_all};
 
 use super::apply::for_each;
 use super::changes::Change;

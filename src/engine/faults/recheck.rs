@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use tokio::time::{Instant, sleep_until};
-use trialnet_chain::tasks::join_all;
 use trialnet_model::sync::lock;
 use trialnet_model::{FaultDuration, Ms};
+use trialnet_tasks::join_all;
 
 use super::checks::{Occasion, ProbeCheck, ProbeChecks};
 use super::routes::RouteCheck;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use backon::Retryable as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use trialnet_chain::tasks::{join_all, try_join_all};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::FaultState;
 use trialnet_model::record::evidence::{Evidence, describe_masking};
 use trialnet_model::record::process::Replacement;
 use trialnet_model::{Disruption, Ms, NodeName};
+use trialnet_tasks::{join_all, try_join_all};
 
 use super::apply::for_each;
 use super::changes::Change;

@@ -7,9 +7,9 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use trialnet_chain::rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
 use trialnet_judge::Judge;
 use trialnet_model::{Ms, NodeName};
+use trialnet_rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
 
 use crate::network::Network;
 

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use tokio::time::sleep;
-use trialnet_chain::observe::history::read_block_txs;
-use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_judge::{Debt, Judge};
 use trialnet_model::record::Record;
 use trialnet_model::record::load::FINALITY_BLOCKS;
 use trialnet_model::record::tx::UncommittedTx;
 use trialnet_model::{Load, NodeName};
+use trialnet_observer::history::read_block_txs;
+use trialnet_rpc::{Committed, Rpc, RpcError};
 
 use super::load_txs::LoadSample;
 use super::results::{lists, record_load_commit};

@@ -9,13 +9,13 @@ use futures::future::join;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::Queries;
-use trialnet_chain::rpc::RpcError;
 use trialnet_judge::Judge;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{FINALITY_BLOCKS, SAMPLE_RATE};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, Ms, NodeName, Plan};
+use trialnet_rpc::RpcError;
 
 use super::debts::accepted_now;
 use super::results::record_load_commit;

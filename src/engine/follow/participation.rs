@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use itertools::Itertools as _;
-use trialnet_chain::rpc::{Participants, Rpc};
 use trialnet_model::record::Record;
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Ms, NodeName};
+use trialnet_rpc::{Participants, Rpc};
 
 use super::blocks::BlockFollower;
 use crate::network::Network;

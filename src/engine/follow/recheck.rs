@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering;
 
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep};
-use trialnet_chain::observe::history::{find_pruning_boundary, is_absence, serves};
-use trialnet_chain::rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
-use trialnet_chain::tasks::join_all;
 use trialnet_judge::Judge;
 use trialnet_model::NodeName;
 use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
+use trialnet_observer::history::{find_pruning_boundary, serves};
+use trialnet_rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_tasks::join_all;
 
 use super::results::{
     has_run_since, is_harmless_repeat, is_listed, lists, record_results, record_sampled_results, to_result,
@@ -199,7 +199,7 @@ impl<'a> MissingTxs<'a> {
                 }
                 Some(!has_expired)
             }
-            Err(error) => is_absence(&error).then_some(true),
+            Err(error) => error.is_absence().then_some(true),
         }
     }
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_chain::rpc::{BlockTxs, Committed, Rpc};
 use trialnet_model::NodeName;
 use trialnet_model::record::Record;
 use trialnet_model::record::tx::TxResult;
 use trialnet_model::sync::lock;
+use trialnet_rpc::{BlockTxs, Committed, Rpc};
 
 use super::txs::Commit;
 use crate::network::Network;

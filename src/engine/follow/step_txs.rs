@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use trialnet_chain::Queries;
-use trialnet_chain::rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_model::definition::query::Queries;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure, TxEvent};
 use trialnet_model::{Ms, NodeName};
+use trialnet_rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
 
 use super::debts::accepted_now;
 use super::recheck::MissingTxs;

@@ -6,11 +6,11 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::{Instant, sleep};
-use trialnet_chain::rpc::RpcError;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::clock::{ClockSkew, format_offset};
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::sync::lock;
+use trialnet_rpc::RpcError;
 
 use super::{ProbeFailure, Probed, Prober, VERIFY_TIMEOUT, poll_until};
 

@@ -2,7 +2,6 @@
 //!
 //! A `check_*` method makes one attempt, which the caller repeats with [`poll_probe`].
 
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::dns::{DnsFault, DnsResult};
 use trialnet_model::fault::misbehave;
@@ -13,6 +12,7 @@ use trialnet_model::record::process::{
     ComponentState, ExecutionState, NodeState, Replacement, StressEvidence, StressUsage,
 };
 use trialnet_model::{Ms, NodeName, Stress, format_size};
+use trialnet_tasks::try_join_all;
 
 use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
 

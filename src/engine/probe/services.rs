@@ -1,12 +1,12 @@
 //! The readiness checks of services.
 
-use trialnet_chain::rpc::{Connection, RpcError};
-use trialnet_chain::template::Variables;
 use trialnet_model::definition::query::Request;
 use trialnet_model::plan::secrets::Secrets;
 use trialnet_model::plan::service::{Readiness, Service};
 use trialnet_model::record::RpcFailure::{Broken, InvalidResponse, Timeout};
 use trialnet_model::record::process::START_MARKER;
+use trialnet_rpc::{Connection, RpcError};
+use trialnet_template::Variables;
 
 use super::{ProbeFailure, Prober};
 

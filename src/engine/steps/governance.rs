@@ -1,6 +1,5 @@
 //! Passes a governance proposal for a software upgrade, and waits until the nodes halt at the upgrade height.
 
-use trialnet_chain::rpc::{Committed, Rpc, RpcError};
 use trialnet_chain::{Governance, ProposalStatus};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
@@ -8,6 +7,7 @@ use trialnet_model::plan::upgrade::Proposal;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::{FaultState, ProposalState, Record};
 use trialnet_model::{Fault, Ms, NodeName};
+use trialnet_rpc::{Committed, Rpc, RpcError};
 
 use super::failure::StepFailure;
 use super::upgrade::{batch_failure, expect_halt};

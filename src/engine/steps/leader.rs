@@ -2,9 +2,9 @@
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use trialnet_chain::rpc::{Leader, Rpc, RpcError};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Fault, LEADER_TIMEOUT, Ms, NodeName, Targets};
+use trialnet_rpc::{Leader, Rpc, RpcError};
 
 use super::membership::ValidatorSet;
 use crate::network::Network;

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::rpc::{MAX_BATCH, RpcError};
-use trialnet_chain::tasks::join_all;
 use trialnet_chain::{SENDERS, Transactions};
 use trialnet_judge::Judge;
 use trialnet_model::record::load::LoadCounts;
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, LoadStage, Ms};
+use trialnet_rpc::{MAX_BATCH, RpcError};
+use trialnet_tasks::join_all;
 
 use self::blocks::{Uncommitted, start_counting_commits};
 use self::follow_up::StartedLoad;

@@ -6,8 +6,6 @@ use std::sync::{Arc, Mutex};
 
 use futures::future::OptionFuture;
 use tokio::time::Instant;
-use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::tasks::join_all;
 use trialnet_chain::{
     ChainError, ExternalKeys, MembershipMethod, ValidatorKey, ValidatorVotes, power_tx, validator_key,
 };
@@ -18,6 +16,8 @@ use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::record::{MembershipState, Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName};
+use trialnet_rpc::{Rpc, RpcError};
+use trialnet_tasks::join_all;
 
 use super::failure::StepFailure;
 use super::revisions::Revisions;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures::future::select_ok;
 use serde_json::Value;
 use tokio::time::Instant;
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::timeline::{FaultTimeline, Point};
@@ -13,6 +12,7 @@ use trialnet_model::kubernetes::objects::{ResourceCheck, StepChange};
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::{Action, Fault, Ms, NodeName, Plan, Step};
+use trialnet_tasks::try_join_all;
 
 use super::attempts::record_attempts;
 use super::failure::StepFailure;

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
-use trialnet_chain::rpc::prometheus::{read_metric, read_series};
-use trialnet_chain::rpc::{Connection, MAX_BODY, RpcError};
-use trialnet_chain::tasks::join_all;
-use trialnet_chain::template::Variables;
 use trialnet_model::definition::query::{Query, Request};
 use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, compile_regex, parse_number};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::series::{MEASUREMENT_INTERVAL, Series, Statistic};
 use trialnet_model::{Condition, Expect, Ms, NodeName};
+use trialnet_rpc::prometheus::{read_metric, read_series};
+use trialnet_rpc::{Connection, MAX_BODY, RpcError};
+use trialnet_tasks::join_all;
+use trialnet_template::Variables;
 
 use super::failure::StepFailure;
 use crate::environment::Environment;

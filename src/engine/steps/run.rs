@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trialnet_chain::template::TemplateError;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput, Exit, Place, Run, format_command};
 use trialnet_model::plan::secrets::write_masked;
 use trialnet_model::record::reading::{Predicate, Reading};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{NodeName, Step, Window};
+use trialnet_template::TemplateError;
 
 use super::attempts::record_attempts;
 use super::failure::StepFailure;

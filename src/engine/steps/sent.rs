@@ -11,14 +11,14 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::observe::clock::Clock;
-use trialnet_chain::observe::poll_membership;
-use trialnet_chain::tasks;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::StepReport;
 use trialnet_model::{Action, Plan, Step};
+use trialnet_observer::clock::Clock;
+use trialnet_observer::poll_membership;
+use trialnet_tasks as tasks;
 
 use super::StepRunner;
 use super::failure::Abort;

@@ -1,10 +1,10 @@
 //! Saves and restores snapshots of the data of nodes that are down.
 
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::Snapshot;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::record::NodeEvent;
+use trialnet_tasks::try_join_all;
 
 use super::failure::StepFailure;
 use crate::network::Network;

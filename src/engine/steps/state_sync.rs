@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_chain::rpc::Rpc;
-use trialnet_chain::tasks::join_all;
 use trialnet_chain::{RPC, TrustOptions};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Node, NodeName, SyncMode};
+use trialnet_rpc::Rpc;
+use trialnet_tasks::join_all;
 
 use crate::network::Network;
 use crate::probe::poll_until;

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use trialnet_chain::rpc::{Rpc, RpcError};
-use trialnet_chain::tasks::join_all;
 use trialnet_chain::{Balances, ChainError, HOME, parse_messages, tx_bytes};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -11,6 +9,8 @@ use trialnet_model::plan::command::Exit;
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{BalancesResult, Record, TxEvent};
 use trialnet_model::{Condition, Expect, Messages, Node, NodeName, Plan, Tx, TxBody};
+use trialnet_rpc::{Rpc, RpcError};
+use trialnet_tasks::join_all;
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};

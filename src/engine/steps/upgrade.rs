@@ -5,7 +5,6 @@ mod supervised;
 
 use std::sync::Arc;
 
-use trialnet_chain::tasks::join_all;
 use trialnet_judge::{GateStatus, HaltStatus, Judge, View};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::definition::spec::NodeSpec;
@@ -14,6 +13,7 @@ use trialnet_model::plan::upgrade::{Batch, Gate, OnFailure, Upgrade};
 use trialnet_model::record::{Record, UpgradeState};
 use trialnet_model::sync::lock;
 use trialnet_model::{Fault, Ms, NodeName};
+use trialnet_tasks::join_all;
 
 use self::replace::restart_batch;
 use super::failure::StepFailure;

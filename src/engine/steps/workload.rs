@@ -12,9 +12,9 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
-use trialnet_chain::tasks::join_all;
 use trialnet_chain::tx::workload::Workload;
 use trialnet_model::Load;
+use trialnet_tasks::join_all;
 
 use self::audit::Audit;
 use self::client::{Client, Shared};

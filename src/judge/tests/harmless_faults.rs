@@ -432,7 +432,7 @@ fn run_until_failure(mut sim: Sim, failure: &Failure, i: usize) -> Report {
 
 fn check_matrix(consensus: ConsensusModel) {
     let mut hidden = Vec::new();
-    for (action, fault) in trialnet_scenario::fault_text::examples() {
+    for (action, fault) in trialnet_scenario::fault_text::examples(&trialnet_chains::BUILTIN) {
         let (sim, cells) = run_under_fault(&plan_with(consensus, fault));
         assert!(sim.findings.is_empty(), "{action} alone: {:#?}", sim.findings);
         for (i, cell) in NODES.into_iter().zip(cells) {

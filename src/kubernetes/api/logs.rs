@@ -27,11 +27,11 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::data::files::log_path;
-use trialnet_chain::tasks;
 use trialnet_model::error::InfraError;
 use trialnet_model::plan::secrets;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::sync::lock;
+use trialnet_tasks as tasks;
 
 pub use self::dump::dump;
 use self::follow::Follower;

@@ -34,11 +34,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::rpc::endpoint::{ByteStream, Endpoint, PortForwardStatus};
-use trialnet_chain::tasks;
 use trialnet_model::PORT_FORWARD_TIMEOUT;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::record::RpcFailure;
+use trialnet_rpc::endpoint::{ByteStream, Endpoint, PortForwardStatus};
+use trialnet_tasks as tasks;
 
 use self::refusals::SharedProbe;
 use self::route::{Opened, Route};

@@ -20,8 +20,8 @@ use kube::{Api, Client};
 use tokio::sync::watch::{self, Receiver, Sender};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks;
 use trialnet_model::{Ms, NodeName};
+use trialnet_tasks as tasks;
 
 pub use self::bindings::{PodBindings, PodGroup};
 pub use self::diagnose::{CrashedContainer, PodError};

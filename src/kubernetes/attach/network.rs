@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 use trialnet_agent::node_agent::protocol::AgentRequest;
-use trialnet_chain::rpc::endpoint::Endpoint;
 use trialnet_engine::backend::{BoxFuture, LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
@@ -16,6 +15,7 @@ use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState,
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Persistence, Removal, Stress};
+use trialnet_rpc::endpoint::Endpoint;
 
 use super::containers::{Containers, container_names};
 use crate::api::logs;

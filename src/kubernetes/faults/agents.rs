@@ -19,7 +19,6 @@ use tokio::sync::{Notify, OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
-use trialnet_chain::tasks::{self, join_all};
 use trialnet_engine::backend::{BoxFuture, Dns, unsupported};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::disk::DiskCommand;
@@ -28,6 +27,8 @@ use trialnet_model::fault::dns::{DnsFault, DnsResult};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{AgentRequirements, Ms, Stress};
+use trialnet_tasks as tasks;
+use trialnet_tasks::join_all;
 
 pub use self::connection::check_installed;
 use self::connection::{AgentConnection, Deadlines};

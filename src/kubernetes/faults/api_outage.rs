@@ -9,9 +9,9 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::ResourceExt;
 use tokio::time::Instant;
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_tasks::try_join_all;
 
 use super::kube_nodes::check_running;
 use crate::api::Api;

@@ -22,14 +22,14 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::{Event, Hello, SupervisorRequest};
 use trialnet_agent::wire::{self, Client, Connection};
-use trialnet_chain::rpc::endpoint::ByteStream;
-use trialnet_chain::tasks;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::record::oom::OomKill;
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Stress};
+use trialnet_rpc::endpoint::ByteStream;
+use trialnet_tasks as tasks;
 
 /// Delay between attempts to connect to a supervisor.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);

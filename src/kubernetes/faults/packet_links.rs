@@ -9,11 +9,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::de::DeserializeOwned;
 use trialnet_agent::net::udp_probe::UdpProbe;
 use trialnet_agent::node_agent::protocol::{AgentRequest, ConnectionReport, OpenConnection};
-use trialnet_chain::tasks::try_join_all;
 use trialnet_engine::backend::unsupported;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
 use trialnet_model::{Ms, NodeName};
+use trialnet_tasks::try_join_all;
 
 use crate::faults::agents::{DesiredState, NodeAgents};
 use crate::faults::udp_probe::{self, UdpProber};

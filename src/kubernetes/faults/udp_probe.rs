@@ -7,10 +7,10 @@ use std::net::{IpAddr, SocketAddr};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use trialnet_agent::net::udp_probe::{DatagramCounts, ProbePorts, SendTimes, UdpProbe};
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{PacketEvidence, ProbeBurst};
 use trialnet_model::{Ms, NodeName, PacketAnomaly};
+use trialnet_tasks::try_join_all;
 
 /// Sends and counts UDP probe datagrams inside pods, through either their supervisors or the node agents.
 pub(crate) trait UdpProber: Sync {

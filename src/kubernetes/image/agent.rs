@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Node;
 use kube::api::ListParams;
-use trialnet_chain::Registry;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::{Kubernetes, ObserveFrom, Provider};
 
@@ -75,20 +74,12 @@ pub enum Agent {
 
 impl Agent {
     /// Chooses where the trialnet binary for the pods comes from: `agent_image` if the scenario sets it, or else the
-    /// host binary that [`find_agent`] returns. `exe` is the running executable.
+    /// host binary that [`find_agent`] returns. `exe` is the running executable, and `has_own_chains` says whether it
+    /// registers chains besides the built-in ones.
     ///
     /// # Errors
     /// `infra/image-name` if the cluster needs `agent_image`; `infra/agent-binary` if no binary fits.
-    pub fn choose(settings: &Kubernetes, platform: &Platform, exe: &Path) -> Result<Self, InfraError> {
-        Self::choose_with(settings, platform, exe, Registry::has_own_chains())
-    }
-
-    /// Returns whether this executable registers custom chains that the binary chosen for the pods does not contain.
-    pub(crate) fn lacks_chains(&self) -> bool {
-        Registry::has_own_chains() && !matches!(self, Self::TestBinary(_))
-    }
-
-    fn choose_with(
+    pub fn choose(
         settings: &Kubernetes,
         platform: &Platform,
         exe: &Path,
@@ -219,7 +210,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let exe = write_binary(dir.path().join("trialnet"), "amd64");
         let mut settings = Kubernetes::default();
-        let choose = |settings: &Kubernetes| Agent::choose(settings, &kind("amd64"), &exe).unwrap();
+        let choose = |settings: &Kubernetes| Agent::choose(settings, &kind("amd64"), &exe, false).unwrap();
         write_binary(dir.path().join(ARM64), "arm64");
         assert_eq!(choose(&settings), Agent::Binary(exe.clone()));
         let beside = write_binary(dir.path().join(AMD64), "amd64");
@@ -254,7 +245,7 @@ mod tests {
     #[test]
     fn a_cluster_that_pulls_needs_the_image() {
         let platform = Platform::assume(Provider::Existing);
-        let error = Agent::choose(&Kubernetes::default(), &platform, Path::new("trialnet")).unwrap_err();
+        let error = Agent::choose(&Kubernetes::default(), &platform, Path::new("trialnet"), false).unwrap_err();
         assert_eq!(error.code(), InfraCode::ImageName);
         assert!(error.to_string().contains("trialnet image --name"), "{error}");
     }
@@ -270,7 +261,7 @@ mod tests {
                 observe,
                 ..Kubernetes::default()
             };
-            Agent::choose_with(&settings, &kind(arch), &exe, true)
+            Agent::choose(&settings, &kind(arch), &exe, true)
         };
         assert_eq!(
             choose("amd64", ObserveFrom::Cluster).unwrap(),

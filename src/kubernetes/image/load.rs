@@ -6,9 +6,10 @@ use std::time::Duration;
 use backon::Retryable as _;
 use itertools::Itertools as _;
 use serde_json::Value;
-use trialnet_chain::tasks::{self, try_join_all};
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, Provider};
+use trialnet_tasks as tasks;
+use trialnet_tasks::try_join_all;
 
 use super::BuiltImage;
 use super::stores::{self, LOAD_TIMEOUT, Store, ctr, query};

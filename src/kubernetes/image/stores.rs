@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use trialnet_chain::tasks::try_join_all;
 use trialnet_model::Provider;
 use trialnet_model::error::BoxError;
+use trialnet_tasks::try_join_all;
 
 use crate::command::{CommandError, Invocation};
 use crate::container_engine;

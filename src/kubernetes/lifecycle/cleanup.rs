@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::Namespace;
 use trialnet_agent::process::process_table;
 use trialnet_agent::registry;
 use trialnet_agent::registry::ClusterLocation;
-use trialnet_chain::tasks;
 use trialnet_model::error::InfraError;
+use trialnet_tasks as tasks;
 
 use super::{kube_nodes, node_agents, teardown};
 use crate::api::Api;

@@ -12,9 +12,9 @@ use kube::ResourceExt;
 use serde_json::json;
 use tokio::time::Instant;
 use trialnet_agent::registry::GcReport;
-use trialnet_chain::tasks::join_all;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, ObjectPatch, Provider};
+use trialnet_tasks::join_all;
 
 use super::{report, teardown};
 use crate::api::{Api, Cause, Failure, accepts_pod, hostname, is_in_service};

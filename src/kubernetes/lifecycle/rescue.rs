@@ -15,12 +15,12 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use trialnet_agent::supervise::protocol::{ProcessState, SupervisorRequest};
 use trialnet_agent::wire::{self, Connection};
-use trialnet_chain::saved_state::StateDir;
-use trialnet_chain::tasks::join_all;
 use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::files::archive;
 use trialnet_model::{NodeName, StopLimits};
+use trialnet_state::StateDir;
+use trialnet_tasks::join_all;
 
 use crate::api::{Api, port_forward};
 use crate::objects::control_port;
@@ -139,7 +139,7 @@ impl Rescue {
         file.rewind()?;
         let home = dir.create_download(&pod.node)?;
         // The leases must be renewed meanwhile.
-        let unpacked = trialnet_chain::tasks::spawn_blocking(move || archive::unpack(file, &home)).await?;
+        let unpacked = trialnet_tasks::spawn_blocking(move || archive::unpack(file, &home)).await?;
         Ok(unpacked?)
     }
 

@@ -19,8 +19,8 @@ use kube::ResourceExt;
 use kube::api::DeleteParams;
 use serde_json::json;
 use tokio::time::Instant;
-use trialnet_chain::tasks::join_all;
 use trialnet_model::Ms;
+use trialnet_tasks::join_all;
 
 use crate::api::{Api, CONCURRENCY, Cause, Failure, Kind, access, is_terminating, only_if};
 use crate::objects::node_agents::AGENTS;

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use trialnet_chain::tasks::try_join_all;
 use trialnet_engine::backend::{BoxFuture, ClusterFaults, KubeNodeDisruption};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::process::{KubeNodeEvidence, KubeNodeState};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, Outage};
+use trialnet_tasks::try_join_all;
 
 use super::network::Network;
 use crate::faults::{api_outage, kube_nodes};

@@ -11,8 +11,6 @@ use backon::Retryable as _;
 use itertools::Itertools as _;
 use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_chain::rpc::endpoint::Endpoint;
-use trialnet_chain::tasks::{join_all, try_join_all};
 use trialnet_engine::backend::{BoxFuture, NodeOps, Nodes, Pods, ProcessOp, unknown_component};
 use trialnet_model::definition::spec::{Component, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -21,6 +19,8 @@ use trialnet_model::record::Record;
 use trialnet_model::record::process::{ContainerIdentity, NodeState, ProcessUsage, Replacement};
 use trialnet_model::sync::lock;
 use trialnet_model::{BLOCKED_DRAIN_TIME, LinkFaults, Ms, NodeName, ObserveFrom, Removal};
+use trialnet_rpc::endpoint::Endpoint;
+use trialnet_tasks::{join_all, try_join_all};
 
 use super::cluster_faults::ClusterDisruptor;
 use super::replace::Deployment;

@@ -9,10 +9,10 @@ use itertools::Itertools as _;
 use tokio::time::Instant;
 use trialnet_agent::net::reachability::Peer;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_chain::tasks::join_all;
 use trialnet_model::Isolation;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
+use trialnet_tasks::join_all;
 
 use super::network::Network;
 use crate::faults::udp_probe;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use trialnet_agent::runner;
 use trialnet_agent::supervise::protocol::{ProcessState, SupervisorRequest};
-use trialnet_chain::rpc::endpoint::ByteStream;
 use trialnet_model::NodeName;
 use trialnet_model::definition::spec::{Component, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -14,6 +13,7 @@ use trialnet_model::fault::link::LinkId;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::record::process::{ComponentState, ContainerIdentity, ExecutionState};
+use trialnet_rpc::endpoint::ByteStream;
 
 use crate::api::port_forward;
 use crate::api::watch::{NamespaceView, PodWatcher};

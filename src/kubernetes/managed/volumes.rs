@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_chain::tasks::try_join_all;
 use trialnet_engine::backend::{BoxFuture, Clocks, Disks, Mounts, Pods, Stressors, Volumes, unsupported};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
@@ -16,6 +15,7 @@ use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::record::process::StressEvidence;
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Stress};
+use trialnet_tasks::try_join_all;
 
 use super::network::Network;
 use crate::faults::agents::NodeAgents;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{AGENT_PATH, find_program};
-use trialnet_chain::tasks;
 use trialnet_model::definition::spec::{Component, NodeSpec, Program};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, NodeName, PullPolicy};
+use trialnet_tasks as tasks;
 
 use super::Image;
 use crate::image::{self, Agent, BuiltImage, Platform};
@@ -38,11 +38,16 @@ impl Images {
     ///
     /// # Errors
     /// As [`Agent::choose`] and [`image::from_agent`].
-    pub fn new(settings: &Kubernetes, platform: Platform, exe: &Path) -> Result<Self, InfraError> {
+    pub fn new(
+        settings: &Kubernetes,
+        platform: Platform,
+        exe: &Path,
+        has_own_chains: bool,
+    ) -> Result<Self, InfraError> {
         let pull = settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent);
         let mut built = BTreeMap::new();
-        let agent = Agent::choose(settings, &platform, exe)?;
-        let agent_lacks_chains = agent.lacks_chains();
+        let agent = Agent::choose(settings, &platform, exe, has_own_chains)?;
+        let agent_lacks_chains = has_own_chains && !matches!(agent, Agent::TestBinary(_));
         let (name, agent_pull) = match agent {
             Agent::Image(name) => (name, pull),
             Agent::Binary(path) | Agent::TestBinary(path) => {
@@ -76,12 +81,13 @@ impl Images {
         (cluster, client): (&Cluster, &kube::Client),
         settings: &Kubernetes,
         exe: &Path,
+        has_own_chains: bool,
         groups: Vec<Vec<NodeSpec>>,
     ) -> Result<(Self, Vec<ComponentImages>), InfraError> {
         let platform = Platform::read(cluster.provider, client).await;
         let (settings, exe) = (settings.clone(), exe.to_owned());
         let building = tasks::spawn_blocking(move || {
-            let mut images = Self::new(&settings, platform, &exe)?;
+            let mut images = Self::new(&settings, platform, &exe, has_own_chains)?;
             let chosen: Vec<ComponentImages> = groups
                 .iter()
                 .map(|specs| images.choose(specs))
@@ -243,7 +249,7 @@ mod tests {
             pull_policy,
             ..Kubernetes::default()
         };
-        Images::new(&settings, platform, Path::new("/nowhere")).unwrap()
+        Images::new(&settings, platform, Path::new("/nowhere"), false).unwrap()
     }
 
     fn kind() -> Platform {

@@ -11,8 +11,6 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use trialnet_agent::data::files::log_path;
 use trialnet_agent::runner::{Task, run_on_host};
-use trialnet_chain::rpc::endpoint::Endpoint;
-use trialnet_chain::tasks;
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput};
@@ -20,6 +18,8 @@ use trialnet_model::record::Record;
 use trialnet_model::record::process::{ContainerIdentity, Replacement};
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Removal};
+use trialnet_rpc::endpoint::Endpoint;
+use trialnet_tasks as tasks;
 
 use crate::api::Api;
 use crate::api::deletions::Deletions;

@@ -24,6 +24,7 @@ fn generate_on(network: &str, seed: u64, keys: &str) -> Option<(Plan, Vec<Schedu
     let options = Options {
         seed: Some(seed),
         backend: BackendKind::Kubernetes,
+        chains: &trialnet_chains::BUILTIN,
     };
     let runs = load_all_text("t", &text, &options);
     let runs = runs.inspect_err(|errors| assert!(errors.to_string().contains("schedule is empty"), "{errors}"));
@@ -50,6 +51,7 @@ fn generate_with_warnings(chain: &str, seed: u64, keys: &str) -> (Vec<ScheduledF
     let options = Options {
         seed: Some(seed),
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let run = load_all_text("t", &text, &options).unwrap().remove(0);
     let schedule = run.plan.into_first().chaos.unwrap().schedule;
@@ -122,6 +124,7 @@ fn a_duration_above_the_run_timeout_is_rejected_before_a_fault_is_generated() {
     let options = Options {
         seed: Some(1),
         backend: BackendKind::Local,
+        chains: &trialnet_chains::BUILTIN,
     };
     let errors = load_all_text("t", text, &options).unwrap_err().to_string();
     assert!(

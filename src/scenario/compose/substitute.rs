@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trialnet_chain::template::Variables;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::format_size;
 use trialnet_model::plan::secrets;
+use trialnet_template::Variables;
 
 use super::params::{Values, is_identifier, to_toml};
 use crate::diag::{Problem, Span, did_you_mean};

@@ -9,6 +9,7 @@ use crate::{Diagnostics, LoadedScenario, Options, RenderStyle};
 const OPTIONS: Options = Options {
     seed: Some(1),
     backend: BackendKind::Local,
+    chains: &trialnet_chains::BUILTIN,
 };
 
 const BASE: &str = r#"

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table};
+use trialnet_chain::ChainSet;
 use trialnet_model::Plan;
 
 use crate::compose::bases::Paths;
@@ -51,7 +52,7 @@ pub(crate) fn with_name(file: &str, text: &str) -> String {
 /// built from. Its groups are in their long form. Returns `None` if `text` already is such a text, or has no such
 /// combination.
 #[must_use]
-pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
+pub fn text_of_run(text: &str, run: &Plan, chains: &ChainSet) -> Option<String> {
     let mut problems = Vec::new();
     let mut root = raw::parse_document(text, &mut problems)?;
     let has_short_groups = raw::expand_validators(&mut root) || raw::add_default_roles(&mut root.clone());
@@ -61,7 +62,7 @@ pub fn text_of_run(text: &str, run: &Plan) -> Option<String> {
     let seed = (!run.matrix.contains_key("seed")).then_some(run.seed);
     let cases = raw::cases(root, seed, &mut problems);
     let mut case = cases.into_iter().find(|case| case.values == run.matrix)?;
-    compose::complete_case(&mut case).ok()?;
+    compose::complete_case(&mut case, chains).ok()?;
     Some(DocumentMut::from(to_ordered_table(&case.root)?).to_string())
 }
 

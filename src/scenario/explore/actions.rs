@@ -81,7 +81,10 @@ pub(super) fn add_actions(builder: &mut Builder<'_>, features: &Features) {
 /// Lets a generated load run on the recovered network.
 pub(super) fn add_time_for_inputs(builder: &mut Builder<'_>) {
     let network = &builder.plan.network;
-    let has_generator = trialnet_chain::chain_by_name(&network.chain)
+    let has_generator = builder
+        .base
+        .chains
+        .by_name(&network.chain)
         .capabilities()
         .inputs
         .is_some();

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use trialnet_chain::ChainSet;
 use trialnet_model::plan::explore::{Candidate, SearchSpace};
 use trialnet_model::verdict::Finding;
 use trialnet_model::{Capability, Plan};
@@ -23,6 +24,7 @@ pub struct Base {
     /// The `[explore]` tables of the chain's definition and of the scenario, merged.
     pub(super) space: SearchSpace,
     has_fuse: bool,
+    pub(super) chains: &'static ChainSet,
 }
 
 impl Base {
@@ -34,7 +36,8 @@ impl Base {
         if !plan.network_has(Capability::StartedByRun) {
             return Err("it attaches to existing pods, and each candidate must start its own network".to_owned());
         }
-        let mut document = Document::of_run(&scenario.text, &plan).map_err(|error| error.to_string())?;
+        let mut document =
+            Document::of_run(&scenario.text, &plan, scenario.chains).map_err(|error| error.to_string())?;
         for key in REPLACED_KEYS {
             document.remove(&[key]);
         }
@@ -45,7 +48,9 @@ impl Base {
         }
 
         let own = plan.explore.clone();
-        let mut space = trialnet_chain::chain_by_name(&plan.network.chain)
+        let mut space = scenario
+            .chains
+            .by_name(&plan.network.chain)
             .definition(&plan.network)
             .explore;
         // A value that the scenario sets is deliberate.
@@ -64,6 +69,7 @@ impl Base {
             plan,
             space,
             has_fuse,
+            chains: scenario.chains,
         })
     }
 
@@ -153,6 +159,7 @@ impl Base {
         Options {
             seed: None,
             backend: self.plan.backend,
+            chains: self.chains,
         }
     }
 

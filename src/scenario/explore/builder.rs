@@ -3,11 +3,11 @@
 use serde_json::Value;
 use trialnet_model::plan::explore::{Candidate, CandidateStep, Setting};
 use trialnet_model::plan::service::ServiceStart;
+use trialnet_model::random::SeededRng;
 use trialnet_model::{Ms, Node, NodeName, Plan, Role, Start};
 
 use super::base::Base;
 use crate::raw::write_duration;
-use trialnet_chain::random::SeededRng;
 
 /// The part of a [`Builder`] that a rejected change must leave as it was.
 #[derive(Clone, Default)]

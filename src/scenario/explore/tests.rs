@@ -13,7 +13,16 @@ fn create(backend: BackendKind, keys: &str) -> Result<Generator, String> {
         "format = 2\nname = 'base'\nsteps = [{{ wait = '1s' }}]\n\
          [network]\nchain = 'cometbft'\ngroups.validator = {{ role = 'validator', count = 4 }}\n{keys}"
     );
-    let runs = load_all_text("base", &text, &Options { seed: None, backend }).unwrap();
+    let runs = load_all_text(
+        "base",
+        &text,
+        &Options {
+            seed: None,
+            backend,
+            chains: &trialnet_chains::BUILTIN,
+        },
+    )
+    .unwrap();
     Generator::new(&runs[0], true)
 }
 

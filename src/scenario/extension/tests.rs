@@ -1,7 +1,8 @@
 use std::assert_matches;
 
-use trialnet_chain::template::placeholder_addresses;
-use trialnet_chain::{JobOutputs, Registry, Rendered, chain_by_name, next_jobs, render_network};
+use trialnet_chain::variables::placeholder_addresses;
+use trialnet_chain::{JobOutputs, Rendered, next_jobs, render_network};
+use trialnet_chains::{Registry, chain_by_name};
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::spec::Program;
 use trialnet_model::{BackendKind, Plan};

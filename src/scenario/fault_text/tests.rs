@@ -1,5 +1,7 @@
 //! Tests that every registered fault passes.
 
+use trialnet_chains::BUILTIN;
+
 use super::*;
 use crate::fault_type::SharedKeys;
 use crate::raw;
@@ -25,22 +27,22 @@ fn every_fault_is_registered_correctly() {
 
 #[test]
 fn every_example_is_a_valid_step() {
-    for (action, fault) in examples() {
+    for (action, fault) in examples(&BUILTIN) {
         assert!(!fault.disruptions.is_empty(), "{action}");
     }
 }
 
 #[test]
 fn faults_that_can_be_scheduled_are_written_back_unchanged() {
-    for (action, _) in examples() {
-        let plan = plan_step(&action);
+    for (action, _) in examples(&BUILTIN) {
+        let plan = plan_step(&action, &BUILTIN);
         let fault = only_fault(&plan);
         if !FaultType::find(&fault.keyword).unwrap().in_schedules || fault.settings.contains_key("regions") {
             continue;
         }
         for fault in smaller_faults(&plan, &fault).into_iter().chain([fault]) {
             let written = write_fault(&plan, &fault).unwrap_or_else(|| panic!("cannot write {fault:?}"));
-            let again = only_fault(&plan_step(&written));
+            let again = only_fault(&plan_step(&written, &BUILTIN));
             assert_eq!(write_fault(&plan, &again).as_ref(), Some(&written));
             assert_eq!(plan.affected_nodes(&again), plan.affected_nodes(&fault), "{written}");
             assert_eq!(
@@ -54,7 +56,10 @@ fn faults_that_can_be_scheduled_are_written_back_unchanged() {
 
 #[test]
 fn a_side_of_a_partition_gets_smaller() {
-    let plan = plan_step(r#"partition = { sides = [["validator-0", "validator-1"], ["validator-2", "validator-3"]] }"#);
+    let plan = plan_step(
+        r#"partition = { sides = [["validator-0", "validator-1"], ["validator-2", "validator-3"]] }"#,
+        &BUILTIN,
+    );
     let smaller = smaller_faults(&plan, &only_fault(&plan));
     let affected: Vec<_> = smaller.iter().map(|fault| plan.affected_nodes(fault)).collect();
     assert_eq!(affected, [BTreeSet::from([3]), BTreeSet::from([2])]);
@@ -63,7 +68,7 @@ fn a_side_of_a_partition_gets_smaller() {
 
 #[test]
 fn a_cut_between_some_nodes_separates_none_and_can_be_shrunk() {
-    let plan = plan_step(r#"isolate = { nodes = ["validator-0"] }"#);
+    let plan = plan_step(r#"isolate = { nodes = ["validator-0"] }"#, &BUILTIN);
     let cut = |sets: &[&[usize]]| {
         let links = LinkSet::Between(sets.iter().map(|set| plan.node_names(*set)).collect());
         Fault {

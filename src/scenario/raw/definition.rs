@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use serde_json::{Value, json};
 use toml::de::DeValue;
-use trialnet_chain::Registry;
+use trialnet_chain::ChainSet;
 use trialnet_model::Ms;
 use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::plan::command::CommandLine;
@@ -14,7 +14,7 @@ use super::expect::MetricKeys;
 use super::explore::Explore;
 use super::network::Consensus;
 use super::query::{Queries, Query, QueryKeys};
-use super::read::{At, Input, Read, unknown_value};
+use super::read::{At, Input, Read};
 use super::table::{Definitions, keywords, tables};
 use super::value::{Config, Named};
 use crate::diag::Problem;
@@ -283,8 +283,8 @@ impl Read for FileContent {
 
 /// The value of a scenario's `chain` key.
 pub(crate) enum Chain {
-    /// A built-in chain, or one that a test binary registers.
-    Adapter(&'static dyn trialnet_chain::Chain),
+    /// The name of a built-in chain, or of one that a test binary registers.
+    Name(String),
     /// The path of a definition.
     File(String),
     Inline(Rc<Definition>),
@@ -296,9 +296,17 @@ impl Chain {
         text.contains(['/', '.'])
     }
 
-    fn adapters() -> impl Iterator<Item = &'static dyn trialnet_chain::Chain> {
-        (Registry::current().chains())
-            .filter(|chain| chain.info().name != trialnet_model::definition::Definition::CHAIN)
+    /// Returns the name and the description of each of `chains` that a scenario can name.
+    pub(crate) fn list_names(chains: &ChainSet) -> Vec<(&'static str, &'static str)> {
+        let mut names = Vec::new();
+        for chain in chains.chains() {
+            let info = chain.info();
+            // This chain runs the definitions that scenarios supply.
+            if info.name != trialnet_model::definition::Definition::CHAIN {
+                names.push((info.name, info.description));
+            }
+        }
+        names
     }
 }
 
@@ -308,25 +316,15 @@ impl Read for Chain {
             return Definition::read(from, out).map(|definition| Self::Inline(Rc::new(definition)));
         }
         let name = String::read(from, out)?;
-        if let Some(chain) = Self::adapters().find(|chain| chain.info().name == name) {
-            return Some(Self::Adapter(chain));
-        }
         if Self::is_path(&name) {
             return Some(Self::File(name));
         }
-        let mut known: Vec<_> = Self::adapters().map(|chain| chain.info().name).collect();
-        known.push("the path of a definition such as ./mychain.toml");
-        out.push(unknown_value(from, &name, &known));
-        None
+        Some(Self::Name(name))
     }
 
+    /// [`crate::schema`] adds the names of the chains.
     fn schema(definitions: &mut Definitions) -> Value {
-        let mut choices: Vec<_> = Self::adapters()
-            .map(|chain| json!({ "const": chain.info().name, "description": chain.info().description }))
-            .collect();
         let other = "The path of a chain definition, or a chain that your test binary registers.";
-        choices.push(json!({ "type": "string", "description": other }));
-        choices.push(Definition::schema(definitions));
-        json!({ "anyOf": choices })
+        json!({ "anyOf": [{ "type": "string", "description": other }, Definition::schema(definitions)] })
     }
 }

@@ -2,7 +2,7 @@
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trialnet_chain::Registry;
+use trialnet_chain::ChainSet;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::inputs::Difference;
 
@@ -12,7 +12,7 @@ use super::value::to_json;
 use crate::diag::Problem;
 
 /// Adds the groups that each `differing` needs. A key that the scenario gives such a group is kept.
-pub(crate) fn add_differing_groups(root: &mut DeTable<'_>, out: &mut Vec<Problem>) {
+pub(crate) fn add_differing_groups(root: &mut DeTable<'_>, chains: &ChainSet, out: &mut Vec<Problem>) {
     if networks(root).all(|network| !network.contains_key("differing")) {
         return;
     }
@@ -26,7 +26,7 @@ pub(crate) fn add_differing_groups(root: &mut DeTable<'_>, out: &mut Vec<Problem
             let names = wanted.as_array().map_or(std::slice::from_ref(&wanted), Vec::as_slice);
             match (
                 names.contains(&difference.as_str().into()),
-                describe_group(&scenario, *difference),
+                describe_group(&scenario, *difference, chains),
             ) {
                 (true, Err(reason)) => {
                     let message = format!("no node can differ by \"{}\": {reason}", difference.as_str());
@@ -41,7 +41,11 @@ pub(crate) fn add_differing_groups(root: &mut DeTable<'_>, out: &mut Vec<Problem
 }
 
 /// Returns the keys of the group for `difference`, or why the `scenario` cannot have it.
-fn describe_group(scenario: &serde_json::Value, difference: Difference) -> Result<Vec<(&'static str, String)>, String> {
+fn describe_group(
+    scenario: &serde_json::Value,
+    difference: Difference,
+    chains: &ChainSet,
+) -> Result<Vec<(&'static str, String)>, String> {
     let mut keys = vec![("role", "full".to_owned())];
     if !difference.is_history() {
         return Ok(keys);
@@ -66,10 +70,10 @@ fn describe_group(scenario: &serde_json::Value, difference: Difference) -> Resul
     }
     keys.push(("start", "manual".to_owned()));
     if difference == Difference::StateSync {
-        let chain = Registry::current()
-            .chains()
-            .find(|chain| network["chain"] == chain.info().name);
-        (chain.and_then(|chain| chain.capabilities().state_sync)).ok_or("the chain has no state sync")?;
+        let chain = network["chain"].as_str().and_then(|name| chains.get(name));
+        if chain.is_none_or(|chain| chain.capabilities().state_sync.is_none()) {
+            return Err("the chain has no state sync".to_owned());
+        }
         keys.push(("sync", "state".to_owned()));
     }
     // A replay starts with the newest version that can execute the first block.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_chain::{Chain, count_spare_senders};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::{Action, NodeName, Plan};
@@ -14,7 +15,13 @@ const USE_A_FILE: &str = "write the step in a scenario file, and use `trialnet r
 
 /// Compares the `running` plan with `needed`, which was compiled with the step `sent`. `planned_steps` of the file have
 /// begun. The problem has no location.
-pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_steps: usize) -> Result<(), Box<Problem>> {
+pub(super) fn check(
+    chain: &dyn Chain,
+    running: &Plan,
+    needed: &Plan,
+    sent: &SentStep,
+    planned_steps: usize,
+) -> Result<(), Box<Problem>> {
     let mut extended = running.clone();
     extended.add_step(sent);
     if let Action::Fault(fault) = &sent.step.action {
@@ -31,7 +38,7 @@ pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_step
         let message = format!("the pod of `{node}` was scheduled without a cluster node of its own");
         return Err(lacks_resource(message, PreparedResource::KubeNodes, node));
     }
-    check_configuration(running, needed)?;
+    check_configuration(chain, running, needed)?;
     if let Action::Upgrade(upgrade) = &sent.step.action
         && upgrade.halt.is_some()
     {
@@ -50,7 +57,7 @@ pub(super) fn check(running: &Plan, needed: &Plan, sent: &SentStep, planned_step
         let message = "the next session would give the moved key back to its first node".to_owned();
         return Err(not_prepared(message, "use a session without --state"));
     }
-    check_genesis(running, &extended)?;
+    check_genesis(chain, running, &extended)?;
     check_order(&extended, planned_steps)
 }
 
@@ -77,7 +84,7 @@ fn check_fault_node(running: &Plan, needed: &Plan, name: &NodeName) -> Result<()
 }
 
 /// Checks that the step needs no setting or port that the nodes lack, such as a halt height or a metrics port.
-fn check_configuration(running: &Plan, needed: &Plan) -> Result<(), Box<Problem>> {
+fn check_configuration(chain: &dyn Chain, running: &Plan, needed: &Plan) -> Result<(), Box<Problem>> {
     for node in &needed.network.nodes {
         let Some(index) = running.node_index(&node.name) else {
             continue;
@@ -97,7 +104,6 @@ fn check_configuration(running: &Plan, needed: &Plan) -> Result<(), Box<Problem>
             ));
         }
     }
-    let chain = trialnet_chain::chain_by_name(&running.network.chain);
     let reserved = chain.layout(&running.network).ports;
     for port in chain.layout(&needed.network).ports {
         if !reserved.iter().any(|known| known.name == port.name) {
@@ -110,9 +116,9 @@ fn check_configuration(running: &Plan, needed: &Plan) -> Result<(), Box<Problem>
     Ok(())
 }
 
-fn check_genesis(running: &Plan, extended: &Plan) -> Result<(), Box<Problem>> {
+fn check_genesis(chain: &dyn Chain, running: &Plan, extended: &Plan) -> Result<(), Box<Problem>> {
     let funded = running.network.preparation.senders;
-    let needed = trialnet_chain::count_spare_senders(trialnet_chain::chain_by_name(&running.network.chain), extended);
+    let needed = count_spare_senders(chain, extended);
     if needed > funded {
         let message = format!("the sent steps need {needed} funded accounts, but the genesis has {funded} for them");
         return Err(not_prepared(

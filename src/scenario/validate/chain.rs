@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use trialnet_chain::definition::{job_variables, placeholder_outputs};
-use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
-use trialnet_chain::{Chain, RPC, chain_by_name};
+use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
+use trialnet_chain::{Chain, RPC};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::{BuiltinClient, Queries};
 use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::definition::{Component, Definition, Job};
 use trialnet_model::quorum::{ConsensusModel, QuorumFraction};
 use trialnet_model::{App, Capability, FORMAT, Ms, Network, RpcData, Version};
+use trialnet_template::Variables;
 
 use self::extends::{include_builtin, read_definition};
 use self::operations::validate_operations;
@@ -53,9 +54,10 @@ pub(crate) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> 
     let chain = network.chain.as_ref()?;
     let known_errors = out.error_count();
     let (keys, base) = match &chain.value {
-        raw::Chain::Adapter(adapter) => {
-            let file = include_builtin(*adapter, out)?;
-            (Rc::new(read_definition(file, out)?.0), Some(*adapter))
+        raw::Chain::Name(name) => {
+            let adapter = find_chain(name, &chain.at, out)?;
+            let file = include_builtin(adapter, out)?;
+            (Rc::new(read_definition(file, out)?.0), Some(adapter))
         }
         raw::Chain::File(path) => {
             let file = include_file(&chain.with(path.clone()), out)?;
@@ -81,7 +83,7 @@ pub(crate) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> 
         out.report(code::MISSING_KEY, &chain.at, message, "`components` is missing", help);
     }
     let components = validate_components(keys.components.as_ref()?, out);
-    let base = base.unwrap_or_else(|| chain_by_name(Definition::CHAIN));
+    let base = base.unwrap_or_else(|| out.options.chains.by_name(Definition::CHAIN));
     let mut defaults = definition_defaults(base, &keys, out);
     let runs_jobs = most_restricted_kind(network, out).has(Capability::GeneratedFiles);
     let mut definition = validate_definition(&keys, components, runs_jobs, out);
@@ -99,7 +101,7 @@ pub(crate) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> 
         // The Rust code supplies the client.
         definition.queries = Queries::default();
         defaults.adapter_definition = Some(Box::new(definition));
-        defaults.is_extended = !matches!(chain.value, raw::Chain::Adapter(_));
+        defaults.is_extended = !matches!(chain.value, raw::Chain::Name(_));
     }
     Some(CheckedChain {
         adapter: base,
@@ -108,6 +110,23 @@ pub(crate) fn validate_chain(network: &raw::Network, out: &mut Reporter<'_>) -> 
         versions,
         is_valid: out.error_count() == known_errors,
     })
+}
+
+fn find_chain(name: &str, span: &Span, out: &mut Reporter<'_>) -> Option<&'static dyn Chain> {
+    let names = raw::Chain::list_names(out.options.chains);
+    let mut known: Vec<&str> = names.into_iter().map(|(name, _)| name).collect();
+    if known.contains(&name) {
+        return out.options.chains.get(name);
+    }
+    known.push("the path of a definition such as ./mychain.toml");
+    let message = format!("invalid value \"{name}\" for `chain`");
+    out.reject(
+        code::UNKNOWN_VALUE,
+        span,
+        message,
+        "unknown value",
+        did_you_mean(name, known),
+    )
 }
 
 /// Validates the definition of `base`, a chain that is written in Rust, or one that extends it. Moves the programs of
@@ -490,7 +509,7 @@ pub(super) fn check_definition(
     }
     let queries = validate_queries(net, keys.client.as_ref(), keys.queries.as_ref(), span, scope, out)?;
     let can_send = queries.can_send_tx()
-        || queries.signs_ethereum_txs() && definition.mentions(trialnet_chain::builtin::ethereum::GENESIS_ALLOC);
+        || queries.signs_ethereum_txs() && definition.mentions(trialnet_chain::definition::accounts::GENESIS_ALLOC);
     if let Some(span) = (keys.empty_blocks.key_span()).filter(|_| definition.blocks_need_txs && !can_send) {
         let message = "`empty_blocks = false` requires a `send_tx` query, or an Ethereum client and `genesis_alloc`";
         out.report(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::random::SeededRng;
 use trialnet_model::{Action, Capability, Chaos, Fault, FaultDuration, Ms, Plan, ScheduledFault, Targets};
 
 use super::network::twins::{chaos_twin_validators, require_key_files, require_unsafe_double_sign};
@@ -22,7 +23,6 @@ use crate::fault_type::FaultType;
 use crate::fault_type::{AnyFault, ParsedFault};
 use crate::raw::{self, At, OptionalKey as _, write_duration};
 use crate::source::Source;
-use trialnet_chain::random::SeededRng;
 
 const DEFAULT_LATENCY: (Ms, Ms) = (Ms(20), Ms(200));
 const DEFAULT_PERCENT: (u64, u64) = (5, 20);

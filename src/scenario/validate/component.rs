@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use trialnet_chain::definition::host_files::{MAX_SIZE, list_files};
-use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_chain::{P2P, RPC};
 use trialnet_model::Corrupt;
 use trialnet_model::codes::scenario as code;
@@ -13,6 +12,7 @@ use trialnet_model::definition::{Component, Executable, FileSource, Handshake, P
 use trialnet_model::files::template_text::TemplateText;
 use trialnet_model::files::text::{self, MAX_TEMPLATE, MAX_TOML};
 use trialnet_model::plan::binary::Download;
+use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::reporter::Reporter;
 use super::template::check_template;

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use trialnet_chain::template::{NetworkVariables, Variables, placeholder_addresses};
-use trialnet_chain::{Chain, Queries, RPC};
+use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
+use trialnet_chain::{Chain, RPC};
 use trialnet_model::capability::NodeKind;
-use trialnet_model::definition::query::BuiltinClient;
+use trialnet_model::definition::query::{BuiltinClient, Queries};
 use trialnet_model::{Attach, Invariants, Node, NodeName, ObserveFrom, Outcome, Plan, Timeouts};
+use trialnet_template::Variables;
 
 use crate::diag::{Span, list};
 use crate::raw::read::At;

@@ -1,8 +1,8 @@
 //! Checks templates before a run, by rendering them with made-up addresses and outputs.
 
-use trialnet_chain::template::TemplateError;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
+use trialnet_template::TemplateError;
 
 use super::reporter::Reporter;
 use crate::diag::{Span, describe_lookalike, did_you_mean};

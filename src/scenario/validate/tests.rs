@@ -15,6 +15,7 @@ pub(crate) fn options() -> Options {
     Options {
         seed: Some(1),
         backend: BackendKind::Memory,
+        chains: &trialnet_chains::BUILTIN,
     }
 }
 

@@ -116,7 +116,7 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         wait_for_peers(&rpc, &["validator-1", "validator-2"]).await;
 
         let bytes = trialnet_chain::tx_bytes(
-            trialnet_chain::chain_by_name(&net.plan.network.chain),
+            trialnet_chains::chain_by_name(&net.plan.network.chain),
             &net.plan,
             &trialnet_chain::ExternalKeys::new(),
             &tx(),
@@ -125,11 +125,11 @@ async fn sealers_produce_blocks_and_commit_transfers() {
         .unwrap();
         let hash = rpc.send_tx(&bytes).await.unwrap();
         let refused = rpc.send_tx(&bytes).await.unwrap_err();
-        assert_matches!(refused, trialnet_chain::rpc::RpcError::Refused { .. }, "{refused}");
+        assert_matches!(refused, trialnet_rpc::RpcError::Refused { .. }, "{refused}");
         let mut hashes = vec![hash];
         for n in 0..70 {
             hashes.push(
-                trialnet_chain::chain_by_name("ethereum-clique")
+                trialnet_chains::chain_by_name("ethereum-clique")
                     .capabilities()
                     .transactions
                     .unwrap()

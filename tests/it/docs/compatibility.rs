@@ -26,7 +26,7 @@ change no capability. They combine with each other, with `deploy` and with servi
 pub(super) fn render() -> String {
     let mut page = INTRODUCTION.to_owned();
     page += &render_header("Faults", "example");
-    for (example, fault) in fault_text::examples() {
+    for (example, fault) in fault_text::examples(&trialnet_chains::BUILTIN) {
         let cell = |kind: NodeKind| match kind.check(&fault.needs()) {
             Ok(()) => "yes".to_owned(),
             Err(unmet) => format!("no: needs {}", unmet.need.capability.describe()),

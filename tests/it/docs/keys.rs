@@ -244,7 +244,7 @@ impl Page {
             ""
         };
         let mut item = format!("- **{name}** ({value_type}{required}): {description}");
-        for (keyword, description) in &key.keywords {
+        for (keyword, description) in key.keywords(&trialnet_chains::BUILTIN) {
             write!(item, "\n  - `\"{keyword}\"`: {description}").unwrap();
         }
         item

@@ -23,7 +23,7 @@ async fn run_with_defects(plan: Plan, defects: &[(From, &[usize], NodeDefect)]) 
     let chain = if is_checked {
         &Toy
     } else {
-        trialnet_chain::chain_by_name("devnode")
+        trialnet_chains::chain_by_name("devnode")
     };
     let run = run_with_chain(chain, plan, Tamper::None, |memory, _, event| {
         let Event::Record(TimedRecord { record, .. }) = event else {

@@ -9,8 +9,8 @@ async fn run_rejecting(rejecting: usize, action: Action) -> EndedRun {
     let mut plan = plan(vec![("", action)]);
     plan.network.definition = Some(Definition {
         blocks_need_txs: true,
-        queries: trialnet_chain::BuiltinClient::Cometbft.into(),
-        ..trialnet_chain::chain_by_name("devnode").definition(&plan.network)
+        queries: trialnet_model::definition::query::BuiltinClient::Cometbft.into(),
+        ..trialnet_chains::chain_by_name("devnode").definition(&plan.network)
     });
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(

@@ -26,7 +26,7 @@ fn session() -> ControlOptions {
 async fn run_with_client(plan: Plan, options: ControlOptions, client: impl AsyncFnOnce(&Control, &Memory)) -> EndedRun {
     let control = Control::new(options);
     let backend = OnceLock::new();
-    let chain = trialnet_chain::chain_by_name("devnode");
+    let chain = trialnet_chains::chain_by_name("devnode");
     let driver = async |setup: Setup<'_>| {
         let control = control.clone();
         trialnet_engine::run(Setup { control, ..setup }).await

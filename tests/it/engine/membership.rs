@@ -41,9 +41,9 @@ async fn run_defined_change(with_keys: bool) -> EndedRun {
                 code: None,
                 commits: false,
             }),
-            ..trialnet_chain::BuiltinClient::Cometbft.into()
+            ..trialnet_model::definition::query::BuiltinClient::Cometbft.into()
         },
-        ..trialnet_chain::chain_by_name("devnode").definition(&plan.network)
+        ..trialnet_chains::chain_by_name("devnode").definition(&plan.network)
     });
     let nodes = plan.network.nodes.iter().filter(|_| with_keys);
     let keys: Vec<_> = nodes

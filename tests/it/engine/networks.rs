@@ -56,7 +56,7 @@ async fn run_both(
             deployer: Arc::new(memory.clone()),
             records: sender,
             events: receiver,
-            chain: trialnet_chain::chain_by_name("devnode"),
+            chain: trialnet_chains::chain_by_name("devnode"),
             cancel: cancel.clone(),
             control: trialnet_engine::Control::default(),
             sink,

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::observe::pod::{PodObserver, Settings};
-use trialnet_chain::observe::{Config, Target};
-use trialnet_chain::rpc::endpoint::{ByteStream, Dialer};
 use trialnet_engine::backend::{BoxFuture, Deployer, LinkState, NodeOps, Observer, Teardown};
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::link::{LinkId, LinkShape};
+use trialnet_observer::pod::{PodObserver, Settings};
+use trialnet_observer::{Config, Target};
+use trialnet_rpc::endpoint::{ByteStream, Dialer};
 
 use super::*;
 
@@ -51,9 +51,7 @@ impl ObserverBackend {
             let target = |(node, port): &(String, String)| Target {
                 node: node.clone(),
                 endpoint: ops.nodes.endpoint(node, port).unwrap(),
-                client: settings
-                    .client_factory(|name| Some(trialnet_chain::chain_by_name(name)))
-                    .unwrap(),
+                client: settings.client.clone().into_factory(|_, _| None).unwrap(),
             };
             let config = Config {
                 records_branches: false,
@@ -144,7 +142,7 @@ where
         deployer: Arc::new(backend),
         records: reports,
         events,
-        chain: trialnet_chain::chain_by_name("devnode"),
+        chain: trialnet_chains::chain_by_name("devnode"),
         cancel,
         control: trialnet_engine::Control::default(),
         sink: &mut sink,

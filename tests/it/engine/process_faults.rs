@@ -64,7 +64,7 @@ async fn a_node_start_is_recorded_before_the_verified_revert() {
         }
         dispatcher.await
     };
-    let devnode = trialnet_chain::chain_by_name("devnode");
+    let devnode = trialnet_chains::chain_by_name("devnode");
     let ended = run_with_driver(with_suspended_dispatcher, devnode, plan(steps), Tamper::None, during).await;
     ended.assert_verdict(Verdict::Passed);
     let position =

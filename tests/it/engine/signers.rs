@@ -6,7 +6,7 @@ use super::*;
 async fn run_signed(plan: Plan, defects: &[NodeDefect]) -> EndedRun {
     let key_of = |node: &Node| {
         trialnet_chain::validator_key(
-            trialnet_chain::chain_by_name(&plan.network.chain),
+            trialnet_chains::chain_by_name(&plan.network.chain),
             &plan,
             &trialnet_chain::ExternalKeys::new(),
             &node.name,

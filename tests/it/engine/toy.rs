@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
-use trialnet_chain::rpc::{CometClient, Connection, NodeClient, Rpc};
 use trialnet_chain::tx::workload::Workload;
-use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, GenesisReports, Queries, RpcFuture, Transactions};
+use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, GenesisReports, Transactions};
+use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::NodeSpec;
+use trialnet_rpc::{CometClient, Connection, NodeClient, Rpc, RpcFuture};
 
 use super::*;
 
@@ -70,7 +71,7 @@ impl Transactions for Toy {
         _load: &'a Load,
         _rpc: &'a Rpc,
         numbers: &'a [u64],
-    ) -> trialnet_chain::rpc::BatchFuture<'a> {
+    ) -> trialnet_rpc::BatchFuture<'a> {
         Box::pin(async move { numbers.iter().map(|n| Ok(n.to_string())).collect() })
     }
 }

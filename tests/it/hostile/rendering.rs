@@ -43,7 +43,7 @@ fn render_network(plan: &Plan) {
     for object in objects.into_iter().flat_map(|(objects, _)| objects) {
         drop(object.yaml());
     }
-    let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+    let chain = trialnet_chains::chain_by_name(&plan.network.chain);
     for step in &plan.steps {
         if let Action::Tx(tx) = &step.action {
             drop(trialnet_chain::tx_bytes(

@@ -149,12 +149,12 @@ fn a_genesis_that_a_job_writes_is_checked_once_the_job_has_run() {
     project.write("chain.toml", format!("{definition}{job}"));
     let plan = project.plan();
 
-    let chain = trialnet_chain::chain_by_name(&plan.network.chain);
+    let chain = trialnet_chains::chain_by_name(&plan.network.chain);
     let output = trialnet_model::definition::spec::JobOutput {
         files: [("genesis.json".into(), br#"{ "params": { "max_gas": 1 } }"#.into())].into(),
         ..Default::default()
     };
-    let addresses = trialnet_chain::template::placeholder_addresses(chain, &plan);
+    let addresses = trialnet_chain::variables::placeholder_addresses(chain, &plan);
     let rendered = trialnet_chain::render_network(chain, &plan, &addresses, &[("setup".into(), output)].into());
     let error = rendered.map(drop).unwrap_err();
     assert!(error.reason.contains("did you mean `max_gas`?"), "{error}");

@@ -41,6 +41,7 @@ const NODES: [&str; 2] = ["node-0", "node-1"];
 
 fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
     KubernetesOptions {
+        has_own_chains: false,
         related_runs: Vec::new(),
         kube_node_demand: KubeNodeDemand::default(),
         exe: instrumented_exe(),

@@ -32,7 +32,7 @@ const SIDES: &str = r#"["validator-0", "validator-1"], ["validator-2", "validato
 #[ignore = "needs a cluster"]
 async fn every_fault_on_a_pod_is_verified_and_reverted() {
     let api = cluster().await;
-    let mut examples = fault_text::examples();
+    let mut examples = fault_text::examples(&trialnet_chains::BUILTIN);
     examples.retain(|(_, fault)| !fault.impact().acts_on_kube_nodes() && !fault.impact().starts_double_signers());
     let by_persistence = examples.into_iter().into_group_map_by(|(_, fault)| {
         if fault.impact().consumes_disk() {

@@ -73,7 +73,7 @@ pub(super) fn fault_detail(run: &Run, fault: &str, state: &str) -> String {
 pub(super) async fn query_rpc(api: &Api, namespace: &str, node: &str, path: &str) -> Option<Value> {
     let forward = port_forward::open(api.client().clone(), namespace, &pod_name(node), 26657).unwrap();
     let address = forward.endpoint().address;
-    let client = trialnet_chain::rpc::Client::default();
+    let client = trialnet_rpc::Client::default();
     let connection = client.connect(address.into(), trialnet_model::Ms::secs(3));
     connection.get_json(path).await.ok()
 }

@@ -444,11 +444,11 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
 
 /// Extension that returns a port-forward together with its endpoint, to keep it open.
 trait WithEndpoint {
-    fn with_endpoint(self) -> (port_forward::PortForward, trialnet_chain::rpc::endpoint::Endpoint);
+    fn with_endpoint(self) -> (port_forward::PortForward, trialnet_rpc::endpoint::Endpoint);
 }
 
 impl WithEndpoint for port_forward::PortForward {
-    fn with_endpoint(self) -> (Self, trialnet_chain::rpc::endpoint::Endpoint) {
+    fn with_endpoint(self) -> (Self, trialnet_rpc::endpoint::Endpoint) {
         let endpoint = self.endpoint();
         (self, endpoint)
     }

@@ -12,8 +12,8 @@ use regex::Regex;
 use trialnet_model::codes::{self, FindingCode};
 use trialnet_model::{STORED_FORMAT, env};
 
-/// The directories and files that declare the stored types.
-const SOURCES: [&str; 3] = ["src/model", "src/chain/saved_state.rs", "src/chain/saved_state"];
+/// The directories that declare the stored types.
+const SOURCES: [&str; 2] = ["src/model", "src/state"];
 /// The types of the stored files.
 const ROOTS: [&str; 8] = [
     "Plan",

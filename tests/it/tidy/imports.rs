@@ -7,10 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use regex::Regex;
 
-/// The top-level module that implements particular chains.
-const BUILTIN: &str = "builtin";
-/// The top-level modules that find a chain by its name.
-const LOOKUPS: [&str; 2] = ["registry", "sample"];
 /// The most files that an import cycle may span.
 const MAX_CYCLE: usize = 5;
 
@@ -87,34 +83,6 @@ fn import_graph(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
         graph.insert(module.clone(), used);
     }
     graph
-}
-
-fn top_level(module: &str) -> &str {
-    module.split("::").nth(1).unwrap_or_default()
-}
-
-#[test]
-fn generic_code_uses_no_particular_chain_and_no_registry() {
-    let graph = import_graph("chain");
-    assert!(
-        graph["crate::sample"].contains("crate::registry"),
-        "re-exports must be followed"
-    );
-    for (module, used) in graph {
-        for other in used {
-            let target = top_level(&other);
-            let is_allowed = match top_level(&module) {
-                "keys" => target == "keys",
-                own if LOOKUPS.contains(&own) => true,
-                BUILTIN => !LOOKUPS.contains(&target),
-                _ => !LOOKUPS.contains(&target) && target != BUILTIN,
-            };
-            assert!(
-                is_allowed,
-                "{module} uses {other}; take the chain or the value as an argument"
-            );
-        }
-    }
 }
 
 #[test]

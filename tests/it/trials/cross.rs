@@ -64,7 +64,7 @@ fn every_behavior_and_every_value_is_selected() {
 #[test]
 fn every_fault_and_every_upgrade_strategy_is_an_event() {
     let steps = EVENTS.iter().flat_map(|event| event.steps).join("\n");
-    for (step, _) in trialnet_scenario::fault_text::examples() {
+    for (step, _) in trialnet_scenario::fault_text::examples(&trialnet_chains::BUILTIN) {
         let keyword = step.split(' ').next().unwrap();
         let is_event = steps.contains(&format!("{keyword} = {{"));
         assert!(

@@ -3,13 +3,12 @@
 
 use futures::FutureExt as _;
 use sha2::{Digest as _, Sha256};
-use trialnet_chain::RpcFuture;
-use trialnet_chain::rpc::{
-    BlockTxs, Committed, Leader, MAX_HEADERS, Misbehavior, NodeClient, Participants, Peers, RpcError, Status,
-    ValidatorSet,
-};
 use trialnet_model::record::Header;
 use trialnet_model::series::BuiltinSeries;
+use trialnet_rpc::{
+    BlockTxs, Committed, Leader, MAX_HEADERS, Misbehavior, NodeClient, Participants, Peers, RpcError, RpcFuture,
+    Status, ValidatorSet,
+};
 
 use super::lookup::query_client;
 use super::quirk::Quirk;
@@ -21,7 +20,7 @@ pub(crate) struct ReplicaClient {
     /// Answers what does not depend on the blocks, and decides whether the node responds.
     process: Rpc,
     /// Looks up transactions on a chain that reports a finalized height.
-    queries: Option<trialnet_chain::rpc::Rpc>,
+    queries: Option<trialnet_rpc::Rpc>,
 }
 
 impl World {

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use serde_json::json;
-use trialnet_chain::rpc::endpoint::{Endpoint, NodeAccess};
-use trialnet_chain::rpc::{Client, Rpc};
 use trialnet_model::Ms;
 use trialnet_model::definition::query::{Operation, Queries, Query, Request, TxQuery};
 use trialnet_model::plan::command::{CommandLine, Exec, ExecOutput, Exit};
+use trialnet_rpc::endpoint::{Endpoint, NodeAccess};
+use trialnet_rpc::{Client, Rpc};
 
 use crate::Memory;
 

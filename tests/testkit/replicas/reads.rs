@@ -1,7 +1,7 @@
 //! What a simulated node reports about its blocks and transactions, including the effects of its quirk.
 
-use trialnet_chain::rpc::{BlockTxs, Committed, RpcError};
 use trialnet_model::record::Header;
+use trialnet_rpc::{BlockTxs, Committed, RpcError};
 
 use super::quirk::{DAMAGED_BLOCKS, Onset, Quirk};
 use super::{Block, Replica, Replicas, TxId};

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_chain::tasks;
 use trialnet_model::NodeName;
 use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_tasks as tasks;
 
 use super::{LinkDef, Links, connect, listen, serve};
 use crate::net::socket_owners::{Dialer, identify_dialer};

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::UNIX_EPOCH;
 
-use trialnet_chain::tasks;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::files::confined::ConfinedDir;
@@ -13,6 +12,7 @@ use trialnet_model::plan::secrets::{MaskedWriter, Secrets};
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::record::oom::OomKill;
+use trialnet_tasks as tasks;
 
 use super::output::{Log, Output};
 use super::state::State;

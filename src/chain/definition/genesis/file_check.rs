@@ -8,15 +8,15 @@ use trialnet_model::list;
 pub(super) const IN_RESPONSE: &str = "result.genesis";
 
 /// The top-level fields of a kind of genesis.
-pub(crate) struct Format {
+pub struct Format {
     /// The name for messages, such as `CometBFT`.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The fields that trialnet takes from the file.
-    pub(crate) used: &'static [&'static str],
+    pub used: &'static [&'static str],
     /// The other fields, in any letter case.
-    pub(crate) ignored: &'static [&'static str],
+    pub ignored: &'static [&'static str],
     /// The nested fields for which a default would silently apply, by the name of their table.
-    pub(crate) nested: &'static [(&'static str, &'static [&'static str])],
+    pub nested: &'static [(&'static str, &'static [&'static str])],
 }
 
 /// The genesis of CometBFT and of the Cosmos SDK.
@@ -58,7 +58,7 @@ const CONSENSUS_PARAMS: &[&str] = &[
 impl Format {
     /// Checks that at least half of the fields of `file` are those of this format, and that none is misspelled. A fork
     /// of the chain may have added fields of its own.
-    pub(crate) fn check(&self, file: &Value) -> Result<(), String> {
+    pub fn check(&self, file: &Value) -> Result<(), String> {
         let fields = fields_of(file);
         let mut unknown = fields.clone();
         unknown.retain(|field| !self.used.contains(field));

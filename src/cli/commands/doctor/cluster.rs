@@ -99,10 +99,17 @@ pub(super) async fn checks(
         !is_attached || plan.agent_requirements().any()
     }) {
         let exe = std::env::current_exe().unwrap_or_default();
-        checks.push(match image::Agent::choose(settings, &platform, &exe) {
-            Ok(agent) => CheckResult::pass("agent", agent.to_string()),
-            Err(error) => CheckResult::error("agent", &error),
-        });
+        checks.push(
+            match image::Agent::choose(
+                settings,
+                &platform,
+                &exe,
+                trialnet_chains::Registry::current().has_own_chains(),
+            ) {
+                Ok(agent) => CheckResult::pass("agent", agent.to_string()),
+                Err(error) => CheckResult::error("agent", &error),
+            },
+        );
     }
     let own_pods = networks.iter().filter(|network| network.network.attach.is_none());
     for network in own_pods.unique_by(|network| network.network_name()) {
@@ -272,7 +279,7 @@ fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
         memory: parse(&resources.memory, DEFAULT_REQUESTS.1) * containers as u128,
         pods: 1,
     };
-    let layout = trialnet_chain::chain_by_name(&plan.network.chain).layout(&plan.network);
+    let layout = trialnet_chains::chain_by_name(&plan.network.chain).layout(&plan.network);
     let nodes = plan
         .network
         .nodes
@@ -346,8 +353,8 @@ mod tests {
 
     fn sample_plan() -> Plan {
         let mut plan = trialnet_report::sample::plan();
-        let chain = trialnet_chain::chain_by_name(&plan.network.chain);
-        plan.network.adapter_definition = trialnet_scenario::sample::empty_network(chain).adapter_definition;
+        let chain = trialnet_chains::chain_by_name(&plan.network.chain);
+        plan.network.adapter_definition = trialnet_samples::empty_network(chain).adapter_definition;
         plan
     }
 

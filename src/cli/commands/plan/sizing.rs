@@ -33,7 +33,7 @@ pub(super) fn check(plan: &ScenarioPlan, host: Host) -> Vec<String> {
     let (mut nodes, mut cpus, mut memory) = (0, 0.0, 0);
     for Plan { network, .. } in plan.networks().iter().filter(is_on_host) {
         let (cost, count) = (
-            trialnet_chain::chain_by_name(&network.chain).info().node_cost,
+            trialnet_chains::chain_by_name(&network.chain).info().node_cost,
             network.nodes.len(),
         );
         // With four validators, about a quarter of a node's work is handling their votes.

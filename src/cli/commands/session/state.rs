@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use trialnet_agent::registry::{self, RunLiveness};
-use trialnet_chain::saved_state::{Manifest, StateDir, check_saved_homes};
 use trialnet_model::Plan;
 use trialnet_model::codes::scenario as code;
 use trialnet_report::run_dir::relative_path;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::document::{Document, network_path};
 use trialnet_scenario::{Diagnostics, LoadedScenario, load_all_text};
+use trialnet_state::{Manifest, StateDir, check_saved_homes};
 
 use crate::commands::scenarios::reject_scenario;
 use crate::error::{CommandError, Result};
@@ -81,7 +81,7 @@ pub(super) async fn apply(session: &LoadedScenario, root: &Path, ui: &Ui) -> Res
     let mut loaded = load_with_data(session, &saved, root, ui)?;
     for plan in loaded.plan.networks_mut() {
         let path = locate(root, plan)?;
-        check_saved_homes(plan, trialnet_chain::chain_by_name(&plan.network.chain)).map_err(|error| {
+        check_saved_homes(plan, trialnet_chains::chain_by_name(&plan.network.chain)).map_err(|error| {
             reject_directory(&path, &error).with_help(
                 "restore the files, or delete the directory to start a new network; to make a node sync again, \
                  `restart` it with `wipe = true` in a session",

@@ -102,6 +102,7 @@ impl Failure {
             plan,
             text: self.text.clone(),
             warnings: Diagnostics::default(),
+            chains: trialnet_chains::Registry::current(),
         })
     }
 

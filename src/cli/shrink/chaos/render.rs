@@ -111,7 +111,7 @@ fn without_chaos(failure: &Failure, case: &Case) -> Result<Document, RenderError
         "The smallest chaos schedule with which `{scenario}` produces {code}. `trialnet shrink` kept {kept} of the \
          {all} that the run with seed {seed} injected."
     );
-    let mut document = Document::of_run(&failure.text, plan)?;
+    let mut document = Document::of_run(&failure.text, plan, trialnet_chains::Registry::current())?;
     document.set(&["name"], format!("{}{SUFFIX}", stem.trim_end_matches('-')));
     document.set(&["description"], description);
     document.set_seed(*seed);

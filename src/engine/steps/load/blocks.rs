@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
-use trialnet_chain::observe::history::read_block_txs;
-use trialnet_chain::rpc::{BlockTxs, Rpc};
-use trialnet_chain::tasks::join_all;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{BlockResults, Latencies};
 use trialnet_model::sync::lock;
+use trialnet_observer::history::read_block_txs;
+use trialnet_rpc::{BlockTxs, Rpc};
+use trialnet_tasks::join_all;
 
 use crate::follow::blocks::{BlockFollower, NewBlocks, ReadError};
 use crate::network::{Network, RPC_TIMEOUT};

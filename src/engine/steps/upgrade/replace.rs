@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use trialnet_chain::tasks::{join_all, try_join_all};
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
@@ -12,6 +11,7 @@ use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::process::NodeState;
 use trialnet_model::record::{FaultState, UpgradeState};
 use trialnet_model::{Fault, NodeName};
+use trialnet_tasks::{join_all, try_join_all};
 
 use super::{BatchError, ExpectedHalt, FailedCheck, MissedHalts, NodeUpgrade, require_none};
 use crate::before_stop::read_before_stop;

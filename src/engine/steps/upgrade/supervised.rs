@@ -1,11 +1,11 @@
 //! Follows nodes that replace their own binary at the upgrade height, as under Cosmovisor.
 
-use trialnet_chain::tasks::join_all;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::{FaultState, UpgradeState};
 use trialnet_model::{Fault, Version};
+use trialnet_tasks::join_all;
 
 use super::{BatchError, ExpectedHalt, FailedCheck, NodeUpgrade, require_none};
 use crate::network::Network;

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use tokio::time::{Instant, interval, sleep};
-use trialnet_chain::observe::history::read_block_txs;
-use trialnet_chain::rpc::{BatchSize, Rpc, RpcError};
 use trialnet_chain::sender;
-use trialnet_chain::tasks::join_all;
 use trialnet_chain::tx::workload::{Bank, Workload};
 use trialnet_judge::Judge;
 use trialnet_model::NodeName;
 use trialnet_model::quorum::effects::finality_depth;
 use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
+use trialnet_observer::history::read_block_txs;
+use trialnet_rpc::{BatchSize, Rpc, RpcError};
+use trialnet_tasks::join_all;
 
 use super::client::{Client, Shared};
 use crate::network::Network;

@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::{Instant, interval};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::rpc::{Committed, RpcError};
 use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{SENDERS, load_tx, sender};
 use trialnet_model::record::workload::{Operation, Submission, WorkloadEvent};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, NodeName};
+use trialnet_rpc::{Committed, RpcError};
 
 use crate::follow::debts::{count_follow_ups, track_extra_tx};
 use crate::follow::load_txs::LoadSample;

@@ -11,12 +11,12 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use trialnet_agent::net::tunnel::Tunnel;
-use trialnet_chain::rpc::endpoint::{ByteStream, PortForwardProbe};
-use trialnet_chain::tasks::join_all;
 use trialnet_model::PORT_FORWARD_TIMEOUT;
 use trialnet_model::error::with_causes;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
+use trialnet_rpc::endpoint::{ByteStream, PortForwardProbe};
+use trialnet_tasks::join_all;
 
 use super::{OPEN_TIMEOUT, REFUSAL_WINDOW, RETRY_DELAY, Target};
 

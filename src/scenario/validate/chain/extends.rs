@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use toml::de::{DeTable, DeValue};
-use trialnet_chain::{Chain, Registry};
+use trialnet_chain::Chain;
 use trialnet_model::codes::scenario as code;
 
 use crate::compose::merge::merge;
@@ -83,7 +83,8 @@ pub(super) fn include_builtin<'a>(chain: &dyn Chain, out: &Reporter<'a>) -> Opti
 }
 
 fn find_extensible(name: &str, span: &Span, out: &mut Reporter<'_>) -> Base {
-    let known = || (Registry::current().chains()).filter(|chain| chain.info().definition_file.is_some());
+    let chains = out.options.chains;
+    let known = || chains.chains().filter(|chain| chain.info().definition_file.is_some());
     known().find(|chain| chain.info().name == name).or_else(|| {
         let message = format!("`extends` takes the path of a definition or a built-in definition, not \"{name}\"");
         let help = did_you_mean(name, known().map(|chain| chain.info().name));

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use trialnet_chain::NodeLayout;
-use trialnet_chain::random::SeededRng;
-use trialnet_chain::template::Variables;
 use trialnet_model::Capability;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::inputs::{Operation, OperationKind};
+use trialnet_model::random::SeededRng;
+use trialnet_template::Variables;
 
 use super::query::{RequestScope, validate_pointer, validate_query};
 use crate::raw::{self, OptionalKey as _};

@@ -4,10 +4,7 @@ mod proto;
 
 use serde_json::{Value, json};
 use trialnet_chain::definition::host_files::MAX_SIZE;
-use trialnet_chain::rpc::prometheus::METRICS;
-use trialnet_chain::rpc::{RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
-use trialnet_chain::template::{PLACEHOLDER, Variables};
-use trialnet_chain::{BEACON, NodeLayout, RPC};
+use trialnet_chain::{NodeLayout, RPC};
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::{
@@ -16,6 +13,9 @@ use trialnet_model::definition::query::{
 };
 use trialnet_model::files::text;
 use trialnet_model::record::reading::MetricSelector;
+use trialnet_rpc::prometheus::METRICS;
+use trialnet_rpc::{BEACON, RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
+use trialnet_template::{PLACEHOLDER, Variables};
 
 use self::proto::compile_proto;
 use crate::diag::Span;

@@ -1,11 +1,12 @@
 //! Validates a group's `deploy`, which creates its pods from the user's own Kubernetes objects.
 
 use serde_json::{Value, json};
-use trialnet_chain::template::{PLACEHOLDER, RenderedGroup, Variables, placeholder_addresses};
+use trialnet_chain::variables::{RenderedGroup, placeholder_addresses};
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::kubernetes::objects::{Change, ComponentImage, DeployedGroup, GroupState};
 use trialnet_model::{Keys, LinkFaults, Start};
+use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::kubernetes::check_label_selector;
 use super::manifests::{check_manifest, read_manifests};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use trialnet_chain::saved_state::{MANIFEST, Manifest, visit_saved_files};
 use trialnet_chain::{Chain, chain_id, count_spare_senders};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
+use trialnet_state::{MANIFEST, Manifest, visit_saved_files};
 
 use super::empty_blocks::waits_for_txs;
 use super::{conversion, ready_made};
@@ -352,8 +352,8 @@ mod tests {
 
     #[test]
     fn a_directory_does_not_replace_the_data_in_a_state_directory() {
-        let mut saved = crate::sample::plan("devnode", 1, 0);
-        let (mut plan, chain) = (saved.clone(), trialnet_chain::chain_by_name("devnode"));
+        let mut saved = trialnet_samples::plan("devnode", 1, 0);
+        let (mut plan, chain) = (saved.clone(), trialnet_chains::chain_by_name("devnode"));
         let directory = trialnet_model::plan::data::DataDirectory {
             from: "/keys".into(),
             to: String::new(),
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn empty_blocks_can_be_turned_off_later_only_on_a_chain_without_accounts() {
         for (name, has_accounts) in [("cometbft", false), ("cosmos-sdk", true)] {
-            let (saved, chain) = (crate::sample::plan(name, 1, 0), trialnet_chain::chain_by_name(name));
+            let (saved, chain) = (trialnet_samples::plan(name, 1, 0), trialnet_chains::chain_by_name(name));
             let mut plan = saved.clone();
             let key = "consensus.create_empty_blocks".to_owned();
             plan.network.config.insert(key, false.into());
@@ -382,8 +382,8 @@ mod tests {
 
     #[test]
     fn a_saved_state_supplies_neither_shell_syntax_nor_a_path_of_the_host() {
-        let plan = crate::sample::plan("devnode", 1, 0);
-        let chain = trialnet_chain::chain_by_name("devnode");
+        let plan = trialnet_samples::plan("devnode", 1, 0);
+        let chain = trialnet_chains::chain_by_name("devnode");
         assert_eq!(find_difference(&plan, &plan, chain), None);
 
         let mut saved = plan.clone();

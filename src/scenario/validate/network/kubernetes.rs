@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use trialnet_chain::ChainSet;
 use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::kubernetes::labels;
@@ -126,7 +127,7 @@ fn require_helper_pods(net: &CheckedNetwork, feature: &str, span: &Span, out: &m
 /// Validates `[observe]`, and returns where the observer runs.
 pub(crate) fn validate_observe(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut Reporter<'_>) -> ObserveFrom {
     let Some(from) = raw.observe.as_ref().and_then(|observe| observe.from.as_ref()) else {
-        if prefers_cluster_observer(net) {
+        if prefers_cluster_observer(net, out.options.chains) {
             return ObserveFrom::Cluster;
         }
         return ObserveFrom::default();
@@ -141,10 +142,10 @@ pub(crate) fn validate_observe(net: &CheckedNetwork, raw: &raw::Scenario, out: &
 }
 
 /// Returns whether the network is too large to poll through port-forwards, and can have an in-cluster observer.
-fn prefers_cluster_observer(net: &CheckedNetwork) -> bool {
+fn prefers_cluster_observer(net: &CheckedNetwork, chains: &ChainSet) -> bool {
     let plan = &net.plan;
     // The agent may lack the chains of a test binary.
-    !trialnet_chain::Registry::has_own_chains()
+    !chains.has_own_chains()
         && plan.backend.properties().forwards_ports
         && plan.network.nodes.len() > MAX_OBSERVED_FROM_HOST
         && plan.default_node_kind().check(HELPER_POD_NEEDS).is_ok()

@@ -1,9 +1,9 @@
 //! Reads the manifests of a `deploy` or an `apply`, and checks that they render as Kubernetes objects.
 
 use serde_json::Value;
-use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::template_text::TemplateText;
+use trialnet_template::{PLACEHOLDER, Variables};
 
 use crate::diag::Span;
 use crate::raw::At;

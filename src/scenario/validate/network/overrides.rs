@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_chain::builtin::ethereum;
-use trialnet_chain::template::Variables;
+use trialnet_chain::definition::accounts::{GENESIS_ALLOC, parse_wei};
+use trialnet_chain::definition::render::{NETWORK_ID, check_network_id};
 use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_accounts, import_genesis_template};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Capability, Node};
+use trialnet_template::Variables;
 
 use super::versions::{check_combined_config, check_config};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
@@ -20,8 +21,8 @@ use crate::validate::template::check_template;
 pub(super) fn apply_genesis_settings(net: &mut CheckedNetwork, network: &raw::Network, out: &mut Reporter<'_>) {
     let Some(chain) = net.chain else { return };
     if let Some(id) = &network.chain_id {
-        let checked = if uses_variable(net, ethereum::NETWORK_ID) {
-            ethereum::check_chain_id(id)
+        let checked = if uses_variable(net, NETWORK_ID) {
+            check_network_id(id)
         } else {
             require_variable(net, "chain_id", id, out);
             chain.configuration().check_chain_id(id)
@@ -73,18 +74,23 @@ fn require_variable<T>(net: &CheckedNetwork, name: &str, key: &At<T>, out: &mut 
 }
 
 fn check_accounts(net: &CheckedNetwork, chain: &dyn Chain, accounts: &At<Named<String>>, out: &mut Reporter<'_>) {
-    let mut funding = chain.capabilities().accounts;
-    if uses_variable(net, ethereum::GENESIS_ALLOC) {
-        funding = Some(&ethereum::Signer);
-    } else {
+    let funding = chain.capabilities().accounts;
+    let is_in_wei = uses_variable(net, GENESIS_ALLOC);
+    if !is_in_wei {
         require_variable(net, "accounts", accounts, out);
-    }
-    if funding.is_none() && net.plan.network.definition.is_none() {
-        out.reject_on_chain::<()>(&accounts.key, "this chain has no account balances", "remove `accounts`");
+        if funding.is_none() && net.plan.network.definition.is_none() {
+            out.reject_on_chain::<()>(&accounts.key, "this chain has no account balances", "remove `accounts`");
+        }
     }
     for (name, balance) in &accounts.0 {
         out.check_name("account name", name, 40);
-        if let Some(Err(help)) = funding.map(|funding| funding.check_balance(balance)) {
+        let checked = match funding {
+            _ if is_in_wei => parse_wei(balance).map(drop),
+            Some(funding) => funding.check_balance(balance),
+            // Only the definition's templates know the format.
+            None => Ok(()),
+        };
+        if let Err(help) = checked {
             let message = format!("invalid balance \"{balance}\"");
             out.report(code::GENESIS, &balance.at, message, "invalid amount", help);
         }

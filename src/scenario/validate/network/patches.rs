@@ -239,7 +239,7 @@ impl PatchCheck<'_, '_> {
 
     fn check_pod(&mut self, spec: &Value) {
         self.check_protected("spec", spec, &PROTECTED_POD_FIELDS);
-        let layout = |plan: &Plan| trialnet_chain::chain_by_name(&plan.network.chain).layout(&plan.network);
+        let layout = |plan: &Plan| trialnet_chains::chain_by_name(&plan.network.chain).layout(&plan.network);
         let layouts: Vec<_> = self.plan.networks().iter().map(layout).collect();
         for (field, value) in self.require_map("spec", spec) {
             let path = format!("spec.{field}");

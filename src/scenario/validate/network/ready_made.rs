@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use trialnet_chain::template::Variables;
 use trialnet_chain::{Chain, ReadyMadeHome};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Action, Condition, Expect, Keys, Network, Node, Plan, Role, Step, count};
+use trialnet_template::Variables;
 
 use super::initial_data::has_own_volumes;
 use crate::diag::Span;

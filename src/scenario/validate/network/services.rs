@@ -3,11 +3,11 @@
 use serde_json::json;
 use trialnet_chain::NodeLayout;
 use trialnet_chain::definition::service::service_layout;
-use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::service::{Readiness, Service, ServiceStart};
 use trialnet_model::{Action, RpcData, Step};
+use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::kubernetes::validate_resources;
 use crate::raw::{self, At, OptionalKey as _};

@@ -12,11 +12,11 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_chain::rpc::prometheus::METRICS;
 use trialnet_model::capability::{Need, need};
 use trialnet_model::plan::sent::Preparation;
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Action, Capability, Node};
+use trialnet_rpc::prometheus::METRICS;
 
 use super::twins::{add_twins, chaos_twin_validators, link_twins, require_key_files, twin_candidates};
 use super::versions::add_version;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::effects::net_of;
+use trialnet_model::random::SeededRng;
 use trialnet_model::{Fault, Node, NodeName, Role, Start, SyncMode, quorum};
 
 use crate::diag::Span;
@@ -12,7 +13,6 @@ use crate::raw::{self, At, Selectors};
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::select::{Selectable, select_in_network};
-use trialnet_chain::random::SeededRng;
 
 /// Returns the nodes that `selectors` may select when their step is validated, which also reports any error.
 pub(super) fn twin_candidates(net: &CheckedNetwork, selectors: Option<&At<Selectors>>, out: &Reporter<'_>) -> Nodes {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_chain::{Chain, PathError, Registry};
+use trialnet_chain::ChainSet;
+use trialnet_chain::{Chain, PathError};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Capability, Version};
 
@@ -110,7 +111,7 @@ pub(crate) fn check_version(net: &CheckedNetwork, name: &At<String>, out: &mut R
             near.unwrap_or_default(),
             list(&known, 24)
         );
-        let help = suggest_variant(net, |chain| chain.version(name).is_some(), help);
+        let help = suggest_variant(net, out.options.chains, |chain| chain.version(name).is_some(), help);
         let message = format!("unknown {} version \"{name}\"", net.plan.network.chain_name());
         out.report(code::UNKNOWN_VERSION, &name.at, message, "unknown version", help);
         return;
@@ -138,10 +139,17 @@ pub(crate) fn check_version(net: &CheckedNetwork, name: &At<String>, out: &mut R
 
 /// Extends the `help` for a rejected value, if a variant of the scenario's chain `accepts` it. The name of a variant
 /// has a suffix, like `ethereum-clique`.
-fn suggest_variant(net: &CheckedNetwork, accepts: impl Fn(&dyn Chain) -> bool, help: String) -> String {
+fn suggest_variant(
+    net: &CheckedNetwork,
+    chains: &ChainSet,
+    accepts: impl Fn(&dyn Chain) -> bool,
+    help: String,
+) -> String {
     let prefix = format!("{}-", net.plan.network.chain_name());
-    let mut chains = Registry::current().chains();
-    match chains.find(|chain| chain.info().name.starts_with(&prefix) && accepts(*chain)) {
+    match chains
+        .chains()
+        .find(|chain| chain.info().name.starts_with(&prefix) && accepts(*chain))
+    {
         Some(chain) => format!("this is valid with `chain = \"{}\"`; {help}", chain.info().name),
         None => help,
     }
@@ -231,6 +239,7 @@ pub(super) fn require_config_defaults(net: &CheckedNetwork, config: Option<&At<C
             let help = did_you_mean(key, network.config.keys().map(String::as_str));
             let help = suggest_variant(
                 net,
+                out.options.chains,
                 |chain| chain.configuration().check_config("", key, value).is_ok(),
                 help,
             );

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use trialnet_chain::template::{PLACEHOLDER, Variables};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Capability, Ms, Plan, Step, Timeouts};
+use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::timeline::Timeline;
 use crate::diag::{Problem, Span};

@@ -1,11 +1,11 @@
 //! Validates the steps on the user's own Kubernetes objects: `apply`, `patch` and `expect.resource`.
 
-use trialnet_chain::template::Variables;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::kubernetes::objects::{Change, DeployedGroup, GroupState, ResourceCheck, StepChange};
 use trialnet_model::record::reading::Predicate;
 use trialnet_model::{Action, Disruption, Fault, FaultDuration, LinkFaults, Ms, ProcessAction, Targets};
+use trialnet_template::Variables;
 
 use super::context::StepContext;
 use super::expect::readings::validate_predicate;

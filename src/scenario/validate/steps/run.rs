@@ -1,12 +1,12 @@
 //! Validates `run` steps, and provides the template variables with which steps are checked.
 
 use trialnet_chain::definition::service::service_layout;
-use trialnet_chain::template::Variables;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::command::{CommandLine, Place, Run};
 use trialnet_model::plan::inputs::OperationKind;
 use trialnet_model::{Action, Ms, Window};
+use trialnet_template::Variables;
 
 use super::context::StepContext;
 use super::data::require_down;

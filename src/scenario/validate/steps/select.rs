@@ -6,6 +6,7 @@ use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::Pick;
 use trialnet_model::quorum::effects::net_of;
+use trialnet_model::random::SeededRng;
 use trialnet_model::{Fault, Impact, Role, Targets, quorum};
 
 use super::context::StepContext;
@@ -17,7 +18,6 @@ use crate::raw::{At, Selectors};
 use crate::validate::needs::{forbid_defined, require_of_network};
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
-use trialnet_chain::random::SeededRng;
 
 /// The kinds of target that a selector may name besides ordinary nodes.
 #[derive(Clone, Copy)]

@@ -1,12 +1,14 @@
 //! Validates transactions: `tx` steps, load, and Ethereum contract deployments and calls.
 
-use trialnet_chain::builtin::ethereum::{GENESIS_ALLOC, NETWORK_ID};
-use trialnet_chain::template::PLACEHOLDER;
-use trialnet_chain::{Queries, parse_messages};
+use trialnet_chain::definition::accounts::GENESIS_ALLOC;
+use trialnet_chain::definition::render::NETWORK_ID;
+use trialnet_chain::parse_messages;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::series::round_to_digits;
 use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
+use trialnet_template::PLACEHOLDER;
 
 use super::context::StepContext;
 use super::generated::{DEFAULT_GENERATED_RATE, is_generated, validate_generation};

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use itertools::Itertools as _;
-use trialnet_chain::{ExternalKeys, chain_by_name, validator_key};
+use trialnet_chain::{ExternalKeys, validator_key};
+use trialnet_chains::chain_by_name;
 use trialnet_engine::{Cancel, Control, Keep, Setup};
 use trialnet_model::Plan;
 use trialnet_model::record::{Event, FaultState, Record, StepState};

@@ -6,8 +6,8 @@ use kube::Api;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, sleep_until};
-use trialnet_chain::rpc::Client;
 use trialnet_model::Ms;
+use trialnet_rpc::Client;
 use trialnet_testutil::step_clock;
 
 use super::super::tests::running_pod;

@@ -1,4 +1,6 @@
-use trialnet_chain::{chain_by_name, next_jobs, render_network, template::placeholder_addresses};
+use trialnet_chain::variables::placeholder_addresses;
+use trialnet_chain::{next_jobs, render_network};
+use trialnet_chains::chain_by_name;
 use trialnet_model::Plan;
 
 use crate::Diagnostics;

@@ -5,6 +5,7 @@ use crate::{Diagnostics, LoadedScenario, Options, RenderStyle, is_cluster_file, 
 const OPTIONS: Options = Options {
     seed: Some(1),
     backend: BackendKind::Kubernetes,
+    chains: &trialnet_chains::BUILTIN,
 };
 const NETWORK: &str = "[network]\nchain = 'devnode'\ngroups.v = { role = 'validator', count = 2 }\n";
 

@@ -1,8 +1,9 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use trialnet_chain::template::placeholder_addresses;
-use trialnet_chain::{chain_by_name, render_network};
+use trialnet_chain::render_network;
+use trialnet_chain::variables::placeholder_addresses;
+use trialnet_chains::chain_by_name;
 use trialnet_model::{Ms, Plan};
 
 use crate::validate::tests::options;

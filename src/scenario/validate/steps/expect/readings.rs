@@ -1,10 +1,10 @@
 //! Validates `expect.rpc`, and the tests of the values that the engine reads from the nodes.
 
-use trialnet_chain::template::PLACEHOLDER;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::trigger::TriggerEvent;
 use trialnet_model::record::reading::{Predicate, compile_regex, parse_number, text_of};
 use trialnet_model::{Condition, Expect, Window};
+use trialnet_template::PLACEHOLDER;
 
 use super::window::expect_on_nodes;
 use crate::raw::{self, At, OptionalKey as _, TestKeys};

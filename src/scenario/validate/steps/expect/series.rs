@@ -1,7 +1,6 @@
 //! Validates `expect.series`, and its short forms such as `expect.peers` and `expect.metric`.
 
 use serde_json::Value;
-use trialnet_chain::rpc::ClientFactory;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::record::load::{LoadGoal, MIN_BLOCKS, Threshold};
@@ -330,7 +329,7 @@ impl Validator<'_, '_, '_> {
             _ => return Some(()),
         };
         let feature = format!("the series `{}`", series.as_str());
-        if !ClientFactory::for_chain(net.chain?, net.plan.network.queries().cloned()).shows(series) {
+        if !trialnet_chain::client_factory(net.chain?, net.plan.network.queries().cloned()).shows(series) {
             return self
                 .out
                 .reject_on_chain(span, format!("this chain does not show {feature}"), help);

@@ -100,7 +100,7 @@ fn impossible_version(
 ) -> Option<(String, String)> {
     // Nodes with a beacon node report two versions, of which the scenario may declare only one.
     let client = net.plan.network.queries().and_then(|queries| queries.client);
-    if may_misbehave(net) || client == Some(trialnet_chain::BuiltinClient::EthereumPos) {
+    if may_misbehave(net) || client == Some(trialnet_model::definition::query::BuiltinClient::EthereumPos) {
         return None;
     }
     let version = net.plan.versions.get(is);

@@ -1,0 +1,203 @@
+//! Reads the home directories that `cometbft testnet` and the Cosmos SDK's `testnet init-files` write.
+//!
+//! Validation stores the public facts in the plan. The private keys are read only when a node's files are rendered.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde::Deserialize;
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use trialnet_chain::{ChainError, ReadyMadeHome};
+use trialnet_model::files::text;
+use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
+use trialnet_model::{Ms, Plan};
+
+use super::config::{is_address, is_managed, parse_duration};
+use super::consensus_key::address_of;
+use super::{CONSENSUS_OVERHEAD_MS, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL, METRICS_KEY, PEX, PPROF_KEY, SIGNER_KEY};
+
+/// The size in bytes of the largest genesis in a home directory. It is kept in memory.
+const MAX_GENESIS: u64 = 4 << 30;
+
+const GENESIS: &str = "config/genesis.json";
+const CONFIG: &str = "config/config.toml";
+const NODE_KEY: &str = "config/node_key.json";
+const CONSENSUS_KEY: &str = "config/priv_validator_key.json";
+/// The Cosmos SDK's default stake for one unit of voting power.
+const TOKENS_PER_POWER: u128 = 1_000_000;
+
+/// The fields of a genesis that name its validators. The application's state may be large, and is skipped.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Genesis {
+    chain_id: String,
+    validators: Value,
+    /// Holds `validators` since Cosmos SDK 0.50.
+    consensus: Value,
+    app_state: AppState,
+}
+
+/// The state of an application, which need not be an object.
+#[derive(Default, Deserialize)]
+#[serde(untagged)]
+enum AppState {
+    Cosmos {
+        genutil: Value,
+    },
+    Other(serde::de::IgnoredAny),
+    #[default]
+    Missing,
+}
+
+/// See [`Configuration::read_home`](trialnet_chain::Configuration::read_home).
+pub(crate) fn read_home(home: &Path) -> Result<ReadyMadeHome, String> {
+    let invalid = |file: &str| format!("{} has no valid key", home.join(file).display());
+    let read_key = |file: &str, pointer: &str| -> Result<Option<Vec<u8>>, String> {
+        let decode = |text: String| {
+            BASE64
+                .decode(serde_json::from_str::<Value>(&text).ok()?.pointer(pointer)?.as_str()?)
+                .ok()
+        };
+        read_text(home, file)?
+            .map(|text| decode(text).ok_or_else(|| invalid(file)))
+            .transpose()
+    };
+    // An Ed25519 private key ends with the public key.
+    let to_id = |private: Vec<u8>| Some(hex::encode(address_of(private.get(32..64)?)));
+    let peer_id = read_key(NODE_KEY, "/priv_key/value")?.map(|key| to_id(key).ok_or_else(|| invalid(NODE_KEY)));
+    let mut config = read_config(home)?;
+    let timeouts = config.extract_if(.., |key, _| {
+        key.starts_with("consensus.timeout_") && super::config::is_known(key)
+    });
+    let timeouts: BTreeMap<_, _> = timeouts.collect();
+    let pause = timeouts.get("consensus.timeout_commit").and_then(Value::as_str);
+    config.retain(|key, value| {
+        [EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL].contains(&key.as_str()) || key == METRICS_KEY && *value == true
+    });
+    Ok(ReadyMadeHome {
+        peer_id: peer_id.transpose()?,
+        consensus_key: read_key(CONSENSUS_KEY, "/pub_key/value")?.map(|key| BASE64.encode(key)),
+        genesis: read_text(home, GENESIS)?
+            .map(|text| parse_genesis(&home.join(GENESIS), &text))
+            .transpose()?,
+        timing: (pause.and_then(parse_duration)).map(|pause| (pause + Ms(CONSENSUS_OVERHEAD_MS), timeouts.clone())),
+        config,
+    })
+}
+
+fn parse_genesis(path: &Path, text: &str) -> Result<ReadyMadeGenesis, String> {
+    let genesis: Genesis =
+        serde_json::from_str(text).map_err(|error| format!("{} is not a genesis: {error}", path.display()))?;
+    if genesis.chain_id.is_empty() {
+        return Err(format!("{} is not a genesis: it has no `chain_id`", path.display()));
+    }
+    let number = |value: &Value| value.as_str().and_then(|text| text.parse::<u128>().ok());
+    let mut powers = BTreeMap::new();
+    let mut add = |key: &Value, power: Option<u128>| {
+        powers.extend(
+            key.as_str()
+                .map(str::to_owned)
+                .zip(power.and_then(|power| u64::try_from(power).ok())),
+        );
+    };
+    let lists = [&genesis.validators, &genesis.consensus["validators"]];
+    for validator in lists.into_iter().filter_map(Value::as_array).flatten() {
+        add(&validator["pub_key"]["value"], number(&validator["power"]));
+    }
+    if let AppState::Cosmos { genutil } = &genesis.app_state {
+        for tx in genutil["gen_txs"].as_array().into_iter().flatten() {
+            let message = &tx["body"]["messages"][0];
+            let stake = number(&message["value"]["amount"]);
+            add(&message["pubkey"]["key"], stake.map(|stake| stake / TOKENS_PER_POWER));
+        }
+    }
+    Ok(ReadyMadeGenesis {
+        path: path.to_owned(),
+        digest: hex::encode(Sha256::digest(text)),
+        chain_id: genesis.chain_id,
+        powers,
+    })
+}
+
+/// Returns the text of a file in `home`; `None` if there is no such file.
+fn read_text(home: &Path, file: &str) -> Result<Option<String>, String> {
+    let path = home.join(file);
+    match text::read(&path, if file == GENESIS { MAX_GENESIS } else { text::MAX_TOML }) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+    }
+}
+
+/// Returns the values of `config.toml` by dotted key, except for the addresses and the keys that concern them.
+fn read_config(home: &Path) -> Result<BTreeMap<String, Value>, String> {
+    let parsed = toml::from_str(&read_text(home, CONFIG)?.unwrap_or_default());
+    let root: Value = parsed.map_err(|error| format!("{} is invalid: {error}", home.join(CONFIG).display()))?;
+    let (mut values, mut pending) = (BTreeMap::new(), vec![(String::new(), root)]);
+    while let Some((key, value)) = pending.pop() {
+        let is_assigned = key != "moniker" && is_managed(&key) || [PEX, PPROF_KEY, SIGNER_KEY].contains(&key.as_str());
+        match value {
+            Value::Object(table) => {
+                let join = |name: &str| format!("{key}.{name}").trim_start_matches('.').to_owned();
+                pending.extend(table.into_iter().map(|(name, value)| (join(&name), value)));
+            }
+            _ if is_assigned || value.as_str().is_some_and(is_address) => {}
+            _ => drop(values.insert(key, value)),
+        }
+    }
+    Ok(values)
+}
+
+/// The files that the nodes of a plan take from their own directories.
+pub(crate) struct ReadyMadeFiles<'a>(pub(crate) &'a Plan);
+
+impl ReadyMadeFiles<'_> {
+    /// Returns the directory that becomes the home of `node`, if it has one.
+    fn home(&self, node: &str) -> Option<&DataDirectory> {
+        let directory = self.0.network.data.directories.get(node);
+        directory.filter(|directory| directory.to.is_empty())
+    }
+
+    /// Returns the text of a file in the directory of `node`; `None` if it has no such file.
+    pub(crate) fn read(&self, node: &str, file: &str) -> Result<Option<String>, ChainError> {
+        let text = self.home(node).map(|home| read_text(&home.from, file)).transpose();
+        Ok(text.map_err(|reason| ChainError::new(node, reason))?.flatten())
+    }
+
+    /// Returns the text of the genesis; `None` if trialnet generates it.
+    pub(crate) fn genesis(&self) -> Result<Option<String>, ChainError> {
+        let Some(ReadyMadeGenesis { path, .. }) = &self.0.network.data.genesis else {
+            return Ok(None);
+        };
+        let text = text::read(path, MAX_GENESIS).map(Some);
+        text.map_err(|error| ChainError::new("the genesis", format!("cannot read {}: {error}", path.display())))
+    }
+
+    /// Returns `node_key.json` of `node`; `None` if trialnet generates it.
+    pub(super) fn node_key(&self, node: &str) -> Result<Option<String>, ChainError> {
+        let has_key = self.home(node).is_some_and(|home| home.peer_id.is_some());
+        if has_key { self.read(node, NODE_KEY) } else { Ok(None) }
+    }
+
+    /// Returns `priv_validator_key.json` of `node`; `None` if trialnet generates it.
+    pub(super) fn consensus_key(&self, node: &str) -> Result<Option<String>, ChainError> {
+        let has_key = self.home(node).is_some_and(|home| home.consensus_key.is_some());
+        if has_key {
+            self.read(node, CONSENSUS_KEY)
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Returns the values of `config.toml` that `node` keeps, by dotted key.
+    pub(super) fn settings(&self, node: &str) -> Result<BTreeMap<String, Value>, ChainError> {
+        let settings = self.home(node).map(|home| read_config(&home.from)).transpose();
+        Ok(settings
+            .map_err(|reason| ChainError::new(node, reason))?
+            .unwrap_or_default())
+    }
+}

@@ -1,0 +1,131 @@
+//! Gas prices, and the fees that follow from them.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::Value;
+use trialnet_model::Plan;
+use trialnet_rpc::{Rpc, RpcError};
+
+use super::config::GAS_PRICE;
+use super::proto;
+use super::query::{is_unknown_method, query};
+
+/// A price of 1. The SDK's decimals have 18 digits after the point.
+const ONE: u128 = 1_000_000_000_000_000_000;
+
+/// Positive prices of a unit of gas by denomination, in multiples of 10^-18 tokens.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct GasPrices(BTreeMap<String, u128>);
+
+impl GasPrices {
+    /// Returns the prices that the plan's transactions pay.
+    pub(super) fn of(plan: &Plan) -> Self {
+        let text = plan.network.config.get(GAS_PRICE).and_then(Value::as_str);
+        text.and_then(Self::parse).unwrap_or_default()
+    }
+
+    /// Parses a text such as `0.025uatom,1stake`, and drops prices of zero.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut prices = BTreeMap::new();
+        for price in text.split([',', ';']).map(str::trim) {
+            let (amount, denom) = price.split_at(price.find(|char: char| char.is_ascii_alphabetic())?);
+            let (whole, fraction) = amount.split_once('.').unwrap_or((amount, ""));
+            (!amount.is_empty() && fraction.len() <= 18 && is_denom(denom)).then_some(())?;
+            prices.insert(denom.to_owned(), format!("{whole}{fraction:0<18}").parse().ok()?);
+        }
+        prices.retain(|_, price| *price > 0);
+        Some(Self(prices))
+    }
+
+    /// Raises these prices until they are `factor` times one of the prices that a node has `accepted`: the one in the
+    /// `preferred` denomination if there is one.
+    pub(super) fn raise_to(&mut self, accepted: &Self, factor: u128, preferred: &str) {
+        if let Some((denom, price)) = accepted.0.get_key_value(preferred).or(accepted.0.first_key_value()) {
+            let own = self.0.entry(denom.clone()).or_default();
+            *own = price.saturating_mul(factor).max(*own);
+        }
+    }
+
+    /// Returns the fee for a gas limit, by denomination.
+    pub(super) fn fee(&self, gas: u64) -> impl Iterator<Item = (String, u128)> {
+        let amount = move |price: &u128| price.saturating_mul(gas.into()).div_ceil(ONE);
+        let fee = self.0.iter().map(move |(denom, price)| (denom.clone(), amount(price)));
+        fee.filter(|(_, amount)| *amount > 0)
+    }
+}
+
+/// Returns `plan` with a gas price that the chain's fee market accepts now, if the plan follows one.
+pub(super) async fn with_market_price<'a>(plan: &'a Plan, rpc: &Rpc) -> Result<Cow<'a, Plan>, RpcError> {
+    /// The price may rise while the transaction waits for its block.
+    const MARGIN: u128 = 3;
+    if plan.network.config.get(super::config::FEE_MARKET) != Some(&Value::Bool(true)) {
+        return Ok(Cow::Borrowed(plan));
+    }
+    let current = match query(rpc, "/feemarket.feemarket.v1.Query/GasPrices", &()).await {
+        Ok(proto::Coins { coins }) => coins,
+        // An upgrade may have removed the module.
+        Err(error) if is_unknown_method(&error) => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let mut prices = GasPrices::of(plan);
+    for proto::Coin { denom, amount } in current {
+        if let Some(own) = prices.0.get_mut(&denom) {
+            *own = amount
+                .parse::<u128>()
+                .map_err(RpcError::invalid_response)?
+                .saturating_mul(MARGIN)
+                .max(*own);
+        }
+    }
+    let mut plan = plan.clone();
+    plan.network
+        .config
+        .insert(GAS_PRICE.to_owned(), prices.to_string().into());
+    Ok(Cow::Owned(plan))
+}
+
+impl fmt::Display for GasPrices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let prices = self.0.iter().map(|(denom, price)| {
+            let number = format!("{}.{:018}", price / ONE, price % ONE);
+            format!("{}{denom}", number.trim_end_matches('0').trim_end_matches('.'))
+        });
+        f.write_str(&prices.into_iter().collect::<Vec<_>>().join(","))
+    }
+}
+
+/// Returns whether the SDK accepts `text` as the name of a token.
+pub(super) fn is_denom(text: &str) -> bool {
+    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "/:._-".contains(char);
+    (3..=128).contains(&text.len()) && text.as_bytes()[0].is_ascii_alphabetic() && text.chars().all(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fees_are_rounded_up() {
+        let prices = GasPrices::parse("10uatom, 0.025stake,0free").unwrap();
+        assert_eq!(prices.to_string(), "0.025stake,10uatom");
+        let fee: Vec<_> = prices.fee(500_041).collect();
+        assert_eq!(fee, [("stake".into(), 12_502), ("uatom".into(), 5_000_410)]);
+    }
+
+    #[test]
+    fn rejects_invalid_prices() {
+        for text in [
+            "",
+            "stake",
+            "0.025",
+            "-1stake",
+            "1.2.3stake",
+            "1s",
+            "0.0000000000000000001stake",
+        ] {
+            assert_eq!(GasPrices::parse(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,364 @@
+//! Builds and signs Cosmos SDK transactions.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bech32::{Bech32, Hrp};
+use prost::Message as _;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use trialnet_chain::keys::Purpose;
+use trialnet_chain::keys::secp256k1::Key;
+use trialnet_model::KeySeed;
+use trialnet_template::bech32::bech32_address;
+
+use super::fee::GasPrices;
+use super::proto::{self, Any, Coin, any};
+
+/// The denomination of the staking token in the SDK's own binaries.
+pub(super) const STAKE: &str = "stake";
+/// The number of staked tokens per unit of voting power (the SDK's `DefaultPowerReduction`).
+pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
+
+/// The gas limit of a transaction without a memo.
+pub(super) const GAS: u64 = 500_000;
+const GAS_PER_BYTE: u64 = 10;
+/// The protobuf value of `SIGN_MODE_DIRECT`, in which a signature covers the transaction's protobuf bytes.
+const DIRECT: i32 = 1;
+
+/// A Cosmos SDK account: its signing key, and the chain's address prefix and staking token.
+pub(super) struct Account {
+    key: Key,
+    prefix: String,
+    denom: String,
+}
+
+impl Account {
+    /// Derives the account `name` from the key seed. `prefix` is the chain's address prefix, such as `cosmos`.
+    pub(super) fn derive(seed: KeySeed, name: &str, prefix: &str) -> Self {
+        Self {
+            key: Key::derive(seed, Purpose::Account, name),
+            prefix: prefix.to_owned(),
+            denom: STAKE.to_owned(),
+        }
+    }
+
+    /// Returns this account on a chain whose staking token is `denom`.
+    pub(super) fn with_denom(self, denom: &str) -> Self {
+        let denom = denom.to_owned();
+        Self { denom, ..self }
+    }
+
+    /// Returns an amount of the staking token.
+    pub(super) fn coins(&self, amount: u128) -> Coin {
+        coin((self.denom.clone(), amount))
+    }
+
+    /// Returns the account's Bech32 address, such as `cosmos1…`.
+    pub(super) fn address(&self) -> String {
+        self.bech32(&self.prefix)
+    }
+
+    /// Returns the account's validator operator address, such as `cosmosvaloper1…`.
+    pub(super) fn operator(&self) -> String {
+        self.bech32(&format!("{}valoper", self.prefix))
+    }
+
+    /// Returns the account's address in Bech32 (BIP-173) with the given prefix. It is empty for an invalid prefix,
+    /// which occurs only in a scenario that validation is about to reject.
+    pub(super) fn bech32(&self, prefix: &str) -> String {
+        bech32_address(&self.key.compressed_point(), prefix).unwrap_or_default()
+    }
+}
+
+/// Returns the address of the account of `module`, with the same Bech32 prefix as the address `other`.
+pub(super) fn module_address(other: &str, module: &str) -> String {
+    let (prefix, _) = other.rsplit_once('1').unwrap_or_default();
+    bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), &Sha256::digest(module)[..20]).unwrap_or_default()
+}
+
+/// The chain and account state that a signature covers.
+#[derive(Clone, Debug)]
+pub(super) struct SignerData<'a> {
+    pub(super) chain_id: &'a str,
+    /// The number that the chain assigned to the account. In genesis transactions at height 0, the SDK expects 0.
+    pub(super) number: u64,
+    /// The number of transactions that the account has already sent.
+    pub(super) sequence: u64,
+    /// The prices from which the fee is computed.
+    pub(super) prices: GasPrices,
+}
+
+/// Encodes the `TxBody` of a transaction with one message.
+pub(super) fn body(message: &Any, memo: &str) -> Vec<u8> {
+    let (messages, memo) = (vec![message.clone()], memo.to_owned());
+    proto::TxBody { messages, memo }.encode_to_vec()
+}
+
+/// Builds a transaction from an encoded `TxBody`, with an empty signature, which is enough for a simulation.
+pub(super) fn build_unsigned_tx(
+    body: Vec<u8>,
+    gas_limit: u64,
+    account: &Account,
+    signer_data: &SignerData<'_>,
+) -> proto::TxRaw {
+    let (key, single) = (account.key.compressed_point(), proto::Single { mode: DIRECT });
+    let auth_info = proto::AuthInfo {
+        signer_infos: vec![proto::SignerInfo {
+            public_key: any("/cosmos.crypto.secp256k1.PubKey", &proto::PubKey { key }),
+            mode_info: proto::ModeInfo { single },
+            sequence: signer_data.sequence,
+        }],
+        fee: proto::Fee {
+            amount: signer_data.prices.fee(gas_limit).map(coin).collect(),
+            gas_limit,
+        },
+    };
+    proto::TxRaw {
+        body,
+        auth_info: auth_info.encode_to_vec(),
+        signatures: vec![Vec::new()],
+    }
+}
+
+/// Builds a signed transaction from an encoded `TxBody`. It pays the fee for `gas_limit`.
+pub(super) fn build_tx(body: Vec<u8>, gas_limit: u64, account: &Account, signer_data: &SignerData<'_>) -> proto::TxRaw {
+    let proto::TxRaw { body, auth_info, .. } = build_unsigned_tx(body, gas_limit, account, signer_data);
+    let document = proto::SignDoc {
+        body,
+        auth_info,
+        chain_id: signer_data.chain_id.to_owned(),
+        account_number: signer_data.number,
+    };
+    let (r, s, _) = account.key.sign(&Sha256::digest(document.encode_to_vec()).into());
+    proto::TxRaw {
+        body: document.body,
+        auth_info: document.auth_info,
+        signatures: vec![[r, s].concat()],
+    }
+}
+
+/// Returns the gas limit of one of trialnet's own transactions.
+pub(super) fn gas(memo: &str) -> u64 {
+    GAS + GAS_PER_BYTE * memo.len() as u64
+}
+
+pub(super) fn coin((denom, amount): (String, u128)) -> Coin {
+    let amount = amount.to_string();
+    Coin { denom, amount }
+}
+
+/// Builds a message that transfers `amount` of the staking token.
+pub(super) fn send(from: &Account, to: &Account, amount: u64) -> Any {
+    let send = proto::MsgSend {
+        from: from.address(),
+        to: to.address(),
+        amount: vec![from.coins(amount.into())],
+    };
+    any("/cosmos.bank.v1beta1.MsgSend", &send)
+}
+
+/// A validator to create: its moniker, its consensus key (in Base64) and its voting power.
+pub(super) struct Candidate<'a> {
+    pub(super) moniker: &'a str,
+    pub(super) key: &'a str,
+    pub(super) power: u64,
+}
+
+impl Candidate<'_> {
+    /// The arbitrary commission settings of every validator: the rate, the maximum rate and the maximum daily change.
+    const RATES: [&'static str; 3] = ["0.100000000000000000", "0.200000000000000000", "0.010000000000000000"];
+
+    fn key_type_url(&self) -> String {
+        format!(
+            "/cosmos.crypto.{}.PubKey",
+            crate::cometbft::consensus_key::type_of_public(self.key)
+        )
+    }
+
+    /// Builds the message that creates this validator, with `account` as its operator.
+    pub(super) fn message(&self, account: &Account) -> Any {
+        // Decimals are encoded as integer multiples of 10^-18.
+        let [rate, max_rate, max_change] =
+            Self::RATES.map(|rate| rate.replace('.', "").trim_start_matches('0').to_owned());
+        let (moniker, key) = (self.moniker.to_owned(), BASE64.decode(self.key).unwrap_or_default());
+        let create = proto::MsgCreateValidator {
+            description: proto::Description { moniker },
+            commission: proto::CommissionRates {
+                rate,
+                max_rate,
+                max_change,
+            },
+            min_self_delegation: "1".to_owned(),
+            delegator: account.address(),
+            validator: account.operator(),
+            pubkey: any(&self.key_type_url(), &proto::PubKey { key }),
+            value: account.coins(stake_of(self.power)),
+        };
+        any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
+    }
+
+    /// Builds the signed transaction that creates this validator in the genesis, in JSON. `number` is the account
+    /// number that the signature covers.
+    pub(super) fn genesis_tx(&self, account: &Account, number: u64, chain_id: &str) -> Value {
+        let signer_data = SignerData {
+            chain_id,
+            number,
+            sequence: 0,
+            prices: GasPrices::default(),
+        };
+        let tx = build_tx(body(&self.message(account), ""), GAS, account, &signer_data);
+        let [rate, max_rate, change] = Self::RATES;
+        let public_key = BASE64.encode(account.key.compressed_point());
+        json!({
+            "body": {
+                "messages": [{
+                    "@type": "/cosmos.staking.v1beta1.MsgCreateValidator",
+                    "description": {
+                        "moniker": self.moniker, "identity": "", "website": "", "security_contact": "", "details": "",
+                    },
+                    "commission": { "rate": rate, "max_rate": max_rate, "max_change_rate": change },
+                    "min_self_delegation": "1",
+                    "delegator_address": account.address(),
+                    "validator_address": account.operator(),
+                    "pubkey": { "@type": self.key_type_url(), "key": self.key },
+                    "value": { "denom": account.denom, "amount": stake_of(self.power).to_string() },
+                }],
+                "memo": "",
+                "timeout_height": "0",
+                "extension_options": [],
+                "non_critical_extension_options": [],
+            },
+            "auth_info": {
+                "signer_infos": [{
+                    "public_key": { "@type": "/cosmos.crypto.secp256k1.PubKey", "key": public_key },
+                    "mode_info": { "single": { "mode": "SIGN_MODE_DIRECT" } },
+                    "sequence": "0",
+                }],
+                "fee": { "amount": [], "gas_limit": GAS.to_string(), "payer": "", "granter": "" },
+            },
+            "signatures": [BASE64.encode(&tx.signatures[0])],
+        })
+    }
+}
+
+/// Returns the number of tokens to stake for a voting power. For power 0 it returns one token, because the chain jails
+/// a validator that has no stake, and a later delegation would not unjail it.
+fn stake_of(power: u64) -> u128 {
+    (u128::from(power) * TOKENS_PER_POWER).max(1)
+}
+
+/// Builds the delegation or undelegation that changes a validator's power from `before` to `after`.
+pub(super) fn restake(account: &Account, before: u64, after: u64) -> Any {
+    let name = if after > before { "MsgDelegate" } else { "MsgUndelegate" };
+    let stake = proto::MsgDelegate {
+        delegator: account.address(),
+        validator: account.operator(),
+        amount: account.coins(stake_of(before).abs_diff(stake_of(after))),
+    };
+    any(&format!("/cosmos.staking.v1beta1.{name}"), &stake)
+}
+
+/// Builds the message that unjails a validator.
+pub(super) fn unjail(account: &Account) -> Any {
+    let validator = account.operator();
+    any("/cosmos.slashing.v1beta1.MsgUnjail", &proto::MsgUnjail { validator })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in crate::cosmos) fn account() -> Account {
+        Account::derive(KeySeed::Public(7), "operator", "cosmos")
+    }
+
+    fn signed_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
+        build_tx(body(message, memo), gas(memo), account, signer_data).encode_to_vec()
+    }
+
+    /// Returns the hash of a signed transaction. `number` is both the account number and the sequence.
+    pub(in crate::cosmos) fn hash_signed(message: &Any, memo: &str, number: u64) -> String {
+        let signer_data = SignerData {
+            chain_id: "a-chain",
+            number,
+            sequence: number,
+            prices: GasPrices::default(),
+        };
+        hex::encode(Sha256::digest(signed_tx(message, memo, &account(), &signer_data)))
+    }
+
+    #[test]
+    fn transaction_bytes_are_stable() {
+        let (account, receiver) = (account(), Account::derive(KeySeed::Public(7), "receiver", "cosmos"));
+        let candidate = Candidate {
+            moniker: "validator-0",
+            key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
+            power: 10,
+        };
+        let hashes = [
+            hash_signed(&send(&account, &receiver, 1), "", 0),
+            hash_signed(&send(&account, &receiver, 1), &"memo".repeat(50), 300),
+            hash_signed(&candidate.message(&account), "", 0),
+            hash_signed(&restake(&account, 10, 25), "", 1),
+            hash_signed(&restake(&account, 10, 0), "", 2),
+            hash_signed(&unjail(&account), "", 3),
+        ];
+        assert_eq!(
+            hashes,
+            [
+                "d8e5161ffd3833bc49766f3b3338e22aa8ce2c6d90846715d24dc79f20f39d63",
+                "e2e8a9c25dd2a16a717909c6db82bd063250894efe654fd85d814eab1a4a673a",
+                "4239cb34ddfa9d5afb402c02ccec79cacad024ed42da4f0dc89224362c1f3e6d",
+                "a5a616ea5691dd439f8ccd251c0d4559b9df9de1770291f1d5a98537e8e61ccd",
+                "38ef501cdda00dfb923689205cd1912d7b157b7bec3897e68aa7bd14ba27f9ff",
+                "7f5b062031da1e95c877c45d6af3c082bfa06abfd9a4cd38783e6f98f1660681"
+            ]
+        );
+    }
+
+    /// Uses the first of the SDK's key test vectors (`crypto/hd/testdata/test.json`).
+    #[test]
+    fn account_matches_sdk_test_vector() {
+        let key = "91bba8805845210665d7a9c5aff63ef69f7604fbeddb485706d31f04458f572c";
+        let account = Account {
+            key: Key::from_bytes(&hex::decode(key).unwrap().try_into().unwrap()).unwrap(),
+            ..account()
+        };
+        assert_eq!(
+            hex::encode(account.key.compressed_point()),
+            "0210ddc89abc90bbcbec8c63f5a4ebb016b58063b9d1a77854502042bdfcac5e51"
+        );
+        for (prefix, address) in [("cosmos", account.address()), ("cosmosvaloper", account.operator())] {
+            let (hrp, bytes) = bech32::decode(&address).unwrap();
+            assert_eq!(hrp.as_str(), prefix);
+            assert_eq!(hex::encode(bytes), "72e7d6e9cfa899043a0783752a4876423f8effb8");
+        }
+    }
+
+    #[test]
+    fn json_and_protobuf_forms_have_the_same_signature() {
+        let account = Account::derive(KeySeed::Public(7), "operator", "cosmos");
+        let candidate = Candidate {
+            moniker: "validator-0",
+            key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
+            power: 10,
+        };
+        let genesis = candidate.genesis_tx(&account, 0, "a-chain");
+        let signer_data = SignerData {
+            chain_id: "a-chain",
+            number: 0,
+            sequence: 0,
+            prices: GasPrices::default(),
+        };
+        let sent = signed_tx(&candidate.message(&account), "", &account, &signer_data);
+        let signature = BASE64.decode(genesis["signatures"][0].as_str().unwrap()).unwrap();
+        assert_eq!(signature.len(), 64);
+        assert!(sent.ends_with(&signature));
+        assert_eq!(genesis["body"]["messages"][0]["value"]["amount"], "10000000");
+        let other = SignerData {
+            sequence: 1,
+            ..signer_data.clone()
+        };
+        assert_ne!(sent, signed_tx(&candidate.message(&account), "", &account, &other));
+    }
+}

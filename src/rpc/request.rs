@@ -1,0 +1,275 @@
+//! Sends the [`Request`]s that a scenario or a chain definition describes.
+
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName};
+use serde_json::Value;
+use trialnet_model::definition::query::{Operation, Request, Tls};
+use trialnet_model::number::{significant_digits, would_round};
+use trialnet_model::plan::command::{Exec, ExecOutput, Exit};
+use trialnet_model::plan::inputs;
+use trialnet_model::record::RpcFailure;
+use trialnet_template::{TemplateError, Variables};
+
+use crate::connection::Received;
+use crate::json::{parse_result, quote, quote_numbers};
+use crate::{Connection, MAX_BODY, RpcError, json};
+
+/// The template variable from which a request's `transform` reads the response.
+pub const RESPONSE: &str = "response";
+
+/// The most significant digits that are needed to print a 64-bit floating-point number.
+const FLOAT_DIGITS: usize = 17;
+
+/// A [`Request`] whose templates are rendered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RenderedRequest {
+    /// The HTTP path; empty for a command.
+    pub path: String,
+    /// The HTTP body, the JSON-RPC call or the gRPC message; `null` for none.
+    pub body: Value,
+    /// The arguments of a command.
+    pub args: Vec<String>,
+    /// The header values, by name.
+    pub headers: Vec<(String, String)>,
+    /// The TLS settings; `None` for plain text.
+    pub tls: Option<Tls>,
+}
+
+impl RenderedRequest {
+    /// Renders the templates of `request`.
+    ///
+    /// # Errors
+    /// If a template is invalid or uses an undefined name.
+    pub fn new(request: &Request, variables: &Variables) -> Result<Self, TemplateError> {
+        let mut args = Vec::new();
+        let (path, body) = match &request.operation {
+            Operation::Http { path, body } => {
+                let body = variables.render_json(body.as_ref().unwrap_or(&Value::Null))?;
+                (variables.render(path)?, body)
+            }
+            Operation::JsonRpc { path, method, params } => {
+                let call = json::request(1, method, &variables.render_json(params)?);
+                (variables.render(path)?, call)
+            }
+            Operation::Grpc { method, body, .. } => {
+                let body = variables.render_json(body)?;
+                let parsed = body.as_str().and_then(|text| serde_json::from_str(text).ok());
+                (format!("/{method}"), parsed.filter(Value::is_object).unwrap_or(body))
+            }
+            Operation::Command { command, .. } => {
+                args = variables.render_args(command)?;
+                (String::new(), Value::Null)
+            }
+        };
+        let header = |(name, value): (&String, &String)| Ok((name.clone(), variables.render(value)?));
+        let headers: Result<_, TemplateError> = request.headers.iter().map(header).collect();
+        Ok(Self {
+            path,
+            body,
+            args,
+            headers: headers?,
+            tls: request
+                .tls
+                .as_deref()
+                .map(|tls| render_tls(tls, variables))
+                .transpose()?,
+        })
+    }
+
+    /// Converts the headers.
+    ///
+    /// # Errors
+    /// The name of a header that HTTP does not allow.
+    pub fn header_map(&self) -> Result<HeaderMap, &str> {
+        let mut map = HeaderMap::new();
+        for (name, value) in &self.headers {
+            let header = name.parse::<HeaderName>().ok().zip(value.parse().ok());
+            let (name, value) = header.ok_or(name.as_str())?;
+            map.insert(name, value);
+        }
+        Ok(map)
+    }
+}
+
+fn render_tls(tls: &Tls, variables: &Variables) -> Result<Tls, TemplateError> {
+    let render = |template: Option<&str>| template.map(|template| variables.render(template)).transpose();
+    Ok(Tls {
+        ca: render(tls.ca.as_deref())?,
+        server_name: render(tls.server_name.as_deref())?,
+        insecure_skip_verify: tls.insecure_skip_verify,
+    })
+}
+
+impl Connection {
+    /// Sends a request and returns its response, as [`Operation`] defines it. A response that is not JSON becomes a
+    /// string, without surrounding white space. So does each number that a [`Value`] would round.
+    ///
+    /// # Errors
+    /// [`RpcError::Refused`] for an HTTP, JSON-RPC or gRPC error, or a command that fails. [`RpcFailure::NotSent`] if
+    /// trialnet could not send the request. Another [`RpcError::Failed`] if the node gives no valid response.
+    pub async fn send(&self, request: &Request, variables: &Variables) -> Result<Value, RpcError> {
+        self.send_with(request, variables, |value| Ok(value.clone())).await
+    }
+
+    /// Sends an operation of a chain definition.
+    ///
+    /// # Errors
+    /// As [`Self::send`], and [`RpcError::Refused`] if the operation's `code` is not 0.
+    pub async fn send_operation(&self, operation: &inputs::Operation, variables: &Variables) -> Result<(), RpcError> {
+        let check = |response: &Value| super::query::check_code(response, operation.code.as_deref());
+        self.send_with(&operation.request, variables, check).await
+    }
+
+    /// Sends a request and returns the unparsed body of its response.
+    ///
+    /// # Errors
+    /// As [`Self::send`], except that a JSON-RPC error is returned as text.
+    pub async fn send_text(&self, request: &Request, variables: &Variables) -> Result<String, RpcError> {
+        let response = self.receive(request, variables).await?;
+        Ok(String::from_utf8_lossy(&response.body).into_owned())
+    }
+
+    /// Sends a request after those in its `with`, and applies its `transform` and then `decode` to its response. If the
+    /// response is invalid, the error quotes it.
+    pub(crate) async fn send_with<T>(
+        &self,
+        request: &Request,
+        variables: &Variables,
+        decode: impl FnOnce(&Value) -> Result<T, RpcError>,
+    ) -> Result<T, RpcError> {
+        let mut extended = variables.clone();
+        for (name, earlier) in &request.with {
+            let received = self.receive(earlier, &extended).await?;
+            let response = received.decode(|body| parse_response(earlier, body, exceeds_float))?;
+            extended = extended.with(name, &response);
+        }
+        let received = self.receive(request, &extended).await?;
+        received.decode(|body| {
+            let Some(template) = &request.transform else {
+                return decode(&parse_response(request, body, would_round)?);
+            };
+            let response = parse_response(request, body, exceeds_float)?;
+            let text = extended.with(RESPONSE, &response).render(template);
+            let text = text.map_err(|error| RpcError::invalid_response(format!("`transform` failed: {error}")))?;
+            decode(&parse_text(text.as_bytes(), would_round))
+        })
+    }
+
+    async fn receive(&self, request: &Request, variables: &Variables) -> Result<Received, RpcError> {
+        let not_sent = |reason: String| RpcError::not_sent(format!("cannot send `{request}`: {reason}"));
+        let rendered = RenderedRequest::new(request, variables).map_err(|error| not_sent(error.to_string()))?;
+        if let Operation::Command { component, .. } = &request.operation {
+            return self.run_command(component, rendered.args).await;
+        }
+        let mut headers = (rendered.header_map()).map_err(|name| not_sent(format!("invalid header `{name}`")))?;
+        let port = self.to_port(&request.port, rendered.tls)?;
+        if let Operation::Grpc {
+            method, descriptors, ..
+        } = &request.operation
+        {
+            let call = port.call_grpc(request, method, descriptors.as_deref(), headers, &rendered.body);
+            let (source, body) = (method.clone(), Box::pin(call).await?.to_string().into_bytes());
+            return Ok(Received { source, body });
+        }
+        let url = port.url(&rendered.path);
+        let sent = match rendered.body {
+            Value::Null => port.http()?.get(url),
+            Value::String(text) => port.http()?.post(url).body(text),
+            body => {
+                let json = reqwest::header::HeaderValue::from_static("application/json");
+                headers.entry(CONTENT_TYPE).or_insert(json);
+                port.http()?.post(url).body(body.to_string())
+            }
+        };
+        let (status, _, received) = port.fetch(sent.headers(headers), MAX_BODY).await?;
+        // Some servers send their JSON-RPC errors with an HTTP error status, such as 500. The statuses 502 to 504 mean
+        // that the server is unavailable, whatever the body says.
+        let has_json_rpc_error = || {
+            matches!(request.operation, Operation::JsonRpc { .. })
+                && !(502..=504).contains(&status.as_u16())
+                && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }))
+        };
+        if status.is_success() || has_json_rpc_error() {
+            return Ok(received);
+        }
+        let message = format!("{}; received {}", received.source, quote(&received.body));
+        Err(RpcError::refused(status.as_u16(), message))
+    }
+
+    async fn run_command(&self, component: &str, args: Vec<String>) -> Result<Received, RpcError> {
+        let source = format!("`{}`", args[..args.len().min(3)].join(" "));
+        let exec = Exec {
+            args,
+            env: std::collections::BTreeMap::new(),
+            files: std::collections::BTreeMap::new(),
+            timeout: self.timeout.into(),
+        };
+        let not_sent = |reason: String| RpcError::not_sent(format!("cannot run {source}: {reason}"));
+        let node = self.node.as_ref();
+        let node = node.ok_or_else(|| not_sent("the node accepts no commands".into()))?;
+        let output = node.exec(component, &exec).await.map_err(not_sent)?;
+        let code = match output.exit {
+            Exit::Code(0) if output.stdout.starts_with(ExecOutput::CUT) => {
+                return Err(RpcError::too_large(ExecOutput::MAX_STREAM));
+            }
+            Exit::Code(0) => {
+                let body = output.stdout.into_bytes();
+                return Ok(Received { source, body });
+            }
+            // POSIX reserves these codes for a shell that cannot execute or find a program.
+            Exit::Code(126 | 127) => return Err(not_sent(quote(output.stderr.trim().as_bytes()))),
+            Exit::Code(code) => code,
+            Exit::Signal => -1,
+            Exit::TimedOut => {
+                let detail = format!("{source} did not finish within {}", exec.timeout);
+                return Err(RpcError::failed(RpcFailure::Timeout, detail));
+            }
+        };
+        let printed = [output.stderr.trim(), output.stdout.trim()].join("\n");
+        let message = format!("{source} failed and printed {}", quote(printed.as_bytes()));
+        Err(RpcError::refused(code, message))
+    }
+}
+
+/// Returns whether a number in a response is too precise to be a printed floating-point number. A template gets only
+/// such a number as a string, so that it can compute with the others.
+fn exceeds_float(number: &str) -> bool {
+    would_round(number) && significant_digits(number).len() > FLOAT_DIGITS
+}
+
+/// Parses a response. The numbers that `keeps_text` selects become strings.
+fn parse_response(request: &Request, body: &[u8], keeps_text: fn(&str) -> bool) -> Result<Value, RpcError> {
+    match request.operation {
+        Operation::JsonRpc { .. } => parse_result(&quote_numbers(body, keeps_text)),
+        _ => Ok(parse_text(body, keeps_text)),
+    }
+}
+
+/// Parses a response as JSON, or else as a string.
+fn parse_text(body: &[u8], keeps_text: fn(&str) -> bool) -> Value {
+    let text = || Value::from(String::from_utf8_lossy(body).trim());
+    match serde_json::from_slice::<Value>(&quote_numbers(body, keeps_text)) {
+        // A version such as `1.10`, or a hash of decimal digits, would change as a floating-point number.
+        Ok(value) if value.is_f64() && value.to_string().as_bytes() != body.trim_ascii() => text(),
+        Ok(value) => value,
+        Err(_) => text(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn no_number_in_a_response_is_rounded() {
+        let body = br#"{"a": [1.0000000000000001, 0.5, -1e400], "\"1e400": 1000000000000000000000001, "b": true}"#;
+        let exact = json!({
+            "a": ["1.0000000000000001", 0.5, "-1e400"], "\"1e400": "1000000000000000000000001", "b": true
+        });
+        assert_eq!(parse_text(body, would_round), exact);
+        assert_eq!(parse_text(b"at 1e400\n", would_round), "at 1e400");
+        let for_template = parse_text(b"[0.10000000000000001, 1.000000000000000001]", exceeds_float);
+        assert!(for_template[0].is_f64() && for_template[1] == "1.000000000000000001");
+    }
+}

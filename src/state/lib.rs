@@ -1,0 +1,227 @@
+//! The format of a network's saved state.
+//!
+//! An archive is a tar file whose first entry is [`MANIFEST`], followed by `NAME.tar` for each node and service. A run
+//! directory that has kept its homes holds the same manifest in `homes`, and so does a [`StateDir`].
+
+mod inventory;
+mod state_dir;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use trialnet_chain::{Chain, HOME};
+use trialnet_model::Plan;
+use trialnet_model::definition::FileSource;
+use trialnet_model::definition::spec::{Content, JobOutput, NodeSpec};
+use trialnet_model::files::archive::{self, Selection, reject};
+use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::plan::data::SavedHashes;
+use trialnet_model::stored::{Format, ReadError};
+
+pub use self::inventory::{check_saved_homes, write_inventory};
+pub use self::state_dir::{Session, StateDir};
+
+/// The file name of the [`Manifest`].
+pub const MANIFEST: &str = "state.json";
+
+/// Everything besides the nodes' files that a later run needs in order to continue a chain.
+#[derive(Serialize, Deserialize)]
+pub struct Manifest {
+    /// The plan of the run, with its sent steps and the configuration keys that the chain has detected.
+    pub plan: Plan,
+    /// The nodes and services whose files are saved, each with its last height (0 for a service).
+    pub heights: BTreeMap<String, u64>,
+    /// The hashes that the nodes have reported.
+    #[serde(default)]
+    pub hashes: SavedHashes,
+    /// The version that each node has run last, if the run has upgraded any. Only a [`StateDir`] stores them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, String>,
+    /// The secret from which all private keys derive.
+    pub key_secret: [u8; 32],
+    /// The Unix time, in seconds, at which the setup of the chain's first run began.
+    pub time: u64,
+    /// The outputs of the setup jobs, which do not run again.
+    pub outputs: BTreeMap<String, JobOutput>,
+    /// The result of [`hash_copied_genesis`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub genesis_digest: Option<String>,
+}
+
+/// Returns the SHA-256 checksum, in hex, of the genesis in `specs` if a custom chain copies it from a job or from the
+/// host. Such a file can change although the scenario does not.
+#[must_use]
+pub fn hash_copied_genesis(plan: &Plan, specs: &[NodeSpec]) -> Option<String> {
+    let definition = plan.network.definition.as_ref()?;
+    let is_copied = |path: &&String| !matches!(definition.files.get(*path), Some(FileSource::Template(_)));
+    let path = definition.genesis.as_ref().filter(is_copied)?;
+    let mut files = specs.first()?.components.iter().flat_map(|component| &component.files);
+    match &files.find(|file| file.path == *path)?.content {
+        Content::Bytes(bytes) => Some(hex::encode(Sha256::digest(bytes))),
+        Content::Path { .. } => None,
+    }
+}
+
+impl Manifest {
+    /// Reads the manifest of an archive or of a run directory.
+    ///
+    /// # Errors
+    /// If it is missing or truncated, has a later format (`Unsupported`), or has an entry that trialnet does not save
+    /// (`InvalidData`).
+    pub fn read(path: &Path) -> io::Result<Self> {
+        if path.is_dir() {
+            return Self::parse(ConfinedDir::open(path)?.open_file(Path::new("homes").join(MANIFEST))?);
+        }
+        Ok(read_index(path)?.0)
+    }
+
+    fn parse(mut from: impl Read) -> io::Result<Self> {
+        let mut bytes = Vec::new();
+        from.read_to_end(&mut bytes)?;
+        if let Err(ReadError::Format(unknown)) = Format::of_document(&bytes) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, unknown));
+        }
+        Ok(trialnet_model::json::parse(&bytes)?)
+    }
+}
+
+/// Returns the manifest of an archive, and the position of the files of each node and service in it.
+fn read_index(path: &Path) -> io::Result<(Manifest, BTreeMap<String, Range<u64>>)> {
+    let file = fs_err::File::open(path)?;
+    let size = file.metadata()?.len();
+    let mut archive = tar::Archive::new(file);
+    let mut entries = archive.entries_with_seek()?;
+    let manifest = match entries.next() {
+        // A sparse entry could expand to any size in memory.
+        Some(Ok(entry)) if *entry.path_bytes() == *MANIFEST.as_bytes() && entry.header().entry_type().is_file() => {
+            Manifest::parse(entry)?
+        }
+        _ => return Err(io::Error::other("the file is not a state that trialnet has saved")),
+    };
+    let mut index = BTreeMap::new();
+    for entry in entries.map_while(Result::ok) {
+        let (path, start) = (entry.path()?, entry.raw_file_position());
+        let name = path.to_str().and_then(|path| path.strip_suffix(".tar"));
+        let Some(name) = name.filter(|name| manifest.heights.contains_key(*name)) else {
+            return Err(reject(&path, "belongs to no node or service"));
+        };
+        if !entry.header().entry_type().is_file() {
+            return Err(reject(&path, "is not a regular file"));
+        }
+        if (index.insert(name.to_owned(), start..start.saturating_add(entry.size()))).is_some() {
+            return Err(reject(&path, "occurs twice"));
+        }
+    }
+    if index.values().filter(|range| range.end <= size).count() < manifest.heights.len() {
+        return Err(io::Error::other("the archive is truncated"));
+    }
+    Ok((manifest, index))
+}
+
+/// Returns the paths in the home of a node or service that belong to its state. An empty path stands for all.
+#[must_use]
+pub fn saved_paths(plan: &Plan, chain: &dyn Chain, name: &str) -> Vec<String> {
+    let definition = chain.definition(&plan.network);
+    // A job may have left files anywhere, and does not run again.
+    if plan.service(name).is_some()
+        || plan.network.data.state_dir.is_some()
+        || plan.network.data.directories.contains_key(name)
+        || definition.data_files.is_empty()
+        || definition.jobs.iter().any(|job| job.per_node)
+    {
+        return vec![String::new()];
+    }
+    let signing_state = definition.signing_state.unwrap_or_default();
+    [definition.data_files, signing_state, definition.key_files].concat()
+}
+
+/// The saved files of one node or service.
+#[derive(Debug)]
+pub enum SavedFiles {
+    /// A tar file in an archive.
+    Packed(Section),
+    /// Files in a home that a run directory has kept.
+    Kept(Selection),
+}
+
+/// Checks the saved files of each node and service that `plan` starts from a saved state, and passes them to `visit`.
+///
+/// # Errors
+/// Names the node, and the entry or link that could reach outside its home.
+pub fn visit_saved_files(
+    plan: &Plan,
+    chain: &dyn Chain,
+    mut visit: impl FnMut(&str, SavedFiles) -> io::Result<()>,
+) -> io::Result<()> {
+    let Some(from) = &plan.network.data.from else {
+        return Ok(());
+    };
+    check_saved_homes(plan, chain)?;
+    let index = (!from.is_dir()).then(|| read_index(from)).transpose()?;
+    let open = |name: &str| -> io::Result<SavedFiles> {
+        let Some((_, index)) = &index else {
+            let home = ConfinedDir::open(from)?.open_dir(Path::new("homes").join(name).join(HOME))?;
+            return Ok(SavedFiles::Kept(Selection::new(home, &saved_paths(plan, chain, name))?));
+        };
+        let mut section = Section {
+            file: File::open(from)?,
+            range: index.get(name).ok_or(io::ErrorKind::NotFound)?.clone(),
+            position: 0,
+        };
+        archive::check(&mut section)?;
+        section.rewind()?;
+        Ok(SavedFiles::Packed(section))
+    };
+    for name in plan.network.data.heights.keys() {
+        let in_node = |error: io::Error| io::Error::new(error.kind(), format!("in the home of {name}, {error}"));
+        visit(name, open(name).map_err(in_node)?)?;
+    }
+    Ok(())
+}
+
+/// Reads a range of a file as if it were a file of its own.
+#[derive(Debug)]
+pub struct Section {
+    file: File,
+    range: Range<u64>,
+    /// The offset from the start of the range.
+    position: u64,
+}
+
+impl Section {
+    /// Returns the size in bytes.
+    #[must_use]
+    pub const fn size(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+}
+
+impl Read for Section {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = (self.size() - self.position).min(buffer.len() as u64) as usize;
+        let read = self
+            .file
+            .read_at(&mut buffer[..length], self.range.start + self.position)?;
+        self.position += read as u64;
+        Ok(read)
+    }
+}
+
+impl Seek for Section {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::Current(offset) => self.position.checked_add_signed(offset),
+            SeekFrom::End(offset) => self.size().checked_add_signed(offset),
+        };
+        let position = position.filter(|position| *position <= self.size());
+        self.position = position.ok_or_else(|| io::Error::other("the archive is truncated"))?;
+        Ok(self.position)
+    }
+}
