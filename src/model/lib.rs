@@ -3,6 +3,7 @@
 //! The engine, the judge and the chain adapters see only the [`Plan`], never the scenario file. The plan is written to
 //! `plan.json` in the run directory, so that a run can be judged again without that file.
 
+pub mod bounds;
 pub mod capability;
 pub mod codes;
 pub mod definition;
@@ -29,6 +30,7 @@ mod keyword;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 
+pub use bounds::Bounds;
 pub use capability::{BackendKind, Capability};
 pub use duration::Ms;
 pub use fault::{

@@ -10,7 +10,7 @@ use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window, quorum};
 
 use crate::condition_state::ConditionState;
-use crate::expect::metrics::{Comparison, in_bounds};
+use crate::expect::metrics::Comparison;
 use crate::expect::periods::Periods;
 use crate::expect::readings::{Occurrence, Readings, predicate_of, tested_at_end};
 use crate::expect::rule::Decision;
@@ -410,7 +410,7 @@ impl NodeCondition {
     fn read_network(&self, view: &View, witness: Subject) -> Option<Observation> {
         let track = &view.steps[self.step];
         let holds = match &self.expect.condition {
-            Condition::Height(bounds) => in_bounds(*bounds, view.chain.quorum_height()),
+            Condition::Height(bounds) => bounds.contains(view.chain.quorum_height()),
             Condition::Progress { blocks } => match view.scopes.get(self.step) {
                 Some(scope) => scope.blocks() >= *blocks,
                 None => view.chain.quorum_height() >= track.start_height().saturating_add(*blocks),

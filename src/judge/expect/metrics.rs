@@ -160,12 +160,8 @@ impl<'a> Comparison<'a> {
         };
         let value = (self.metric.read)(view, node).filter(|_| sent > since)?;
         let holds = match (&self.test, value) {
-            (Test::InRange(bounds), Value::Number(number)) => in_bounds(*bounds, number),
-            (Test::InRange(bounds), Value::Between(least, most)) => {
-                let is_certain = in_bounds(*bounds, least) && in_bounds(*bounds, most);
-                let is_possible = bounds.at_least.unwrap_or(0) <= most && least <= bounds.at_most.unwrap_or(u64::MAX);
-                (is_certain == is_possible).then_some(is_certain)?
-            }
+            (Test::InRange(bounds), Value::Number(number)) => bounds.contains(number),
+            (Test::InRange(bounds), Value::Between(least, most)) => bounds.contains_uncertain(least, most)?,
             (Test::IsVersion(name), Value::Text(reported)) => {
                 let version = view.run.plan().versions.get(*name);
                 let alias = version.and_then(|version| version.reported_version.as_deref());
@@ -223,10 +219,6 @@ impl Metric {
         };
         format!("{}: {}", node.name(), self.observed.replace("{}", &value))
     }
-}
-
-pub(crate) fn in_bounds(bounds: Bounds, value: u64) -> bool {
-    bounds.at_least.is_none_or(|least| value >= least) && bounds.at_most.is_none_or(|most| value <= most)
 }
 
 fn describe_powers(powers: &BTreeMap<String, u64>) -> impl Iterator<Item = String> {

@@ -9,7 +9,7 @@ use crate::record::Query;
 use crate::record::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
 use crate::record::reading::Predicate;
 use crate::series::{BuiltinSeries, SeriesCondition};
-use crate::{Ms, NodeName, definition};
+use crate::{Bounds, Ms, NodeName, definition};
 
 /// The content of an `expect` step: a condition that must hold on some nodes within a time window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -71,26 +71,6 @@ pub enum Window {
     For(Ms),
     /// The condition must not hold at any time until the end of the run.
     Never,
-}
-
-/// The expected range of a number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bounds {
-    /// The inclusive lower bound, if any.
-    pub at_least: Option<u64>,
-    /// The inclusive upper bound, if any.
-    pub at_most: Option<u64>,
-}
-
-impl fmt::Display for Bounds {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.at_least, self.at_most) {
-            (Some(least), Some(most)) if least == most => write!(f, "exactly {least}"),
-            (Some(least), Some(most)) => write!(f, "{least} to {most}"),
-            (least, None) => write!(f, "at least {}", least.unwrap_or(0)),
-            (None, Some(most)) => write!(f, "at most {most}"),
-        }
-    }
 }
 
 /// The condition of an expectation.

@@ -8,6 +8,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::bounds::is_within;
 use crate::number::{Number, would_round};
 use crate::record::RpcFailure;
 
@@ -94,17 +95,23 @@ impl Predicate {
     /// Tests a value. Returns `None` if there is a bound and the value is not a number.
     #[must_use]
     pub fn test(&self, value: &Value) -> Option<bool> {
-        let (number, mut holds) = (parse_number(value), true);
+        let number = parse_number(value);
+        let mut holds = true;
         if let Some(expected) = &self.equals {
             // Two strings may be hashes, addresses, or versions such as 1.1 and 1.10.
             let is_numeric = number.is_some() && (is_number(expected) || is_number(value));
             holds &= text_of(expected) == text_of(value) || is_numeric && parse_number(expected) == number;
         }
-        if let Some(least) = &self.at_least {
-            holds &= *number.as_ref()? >= parse_number(least)?;
-        }
-        if let Some(most) = &self.at_most {
-            holds &= *number.as_ref()? <= parse_number(most)?;
+        if self.at_least.is_some() || self.at_most.is_some() {
+            let least = match &self.at_least {
+                Some(bound) => Some(parse_number(bound)?),
+                None => None,
+            };
+            let most = match &self.at_most {
+                Some(bound) => Some(parse_number(bound)?),
+                None => None,
+            };
+            holds &= is_within(number?, least, most);
         }
         if let Some(pattern) = &self.matches {
             holds &= compile_regex(pattern).ok()?.is_match(text_of(value).as_bytes());

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use itertools::Itertools as _;
+use trialnet_model::bounds::is_within;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::Verdict;
 
@@ -15,9 +16,10 @@ pub struct Threshold {
     name: String,
     /// `None` for the first statistic by which the series is compared.
     statistic: Option<Statistic>,
-    /// The change in percent; negative for a decrease.
-    percent: f64,
-    is_decrease: bool,
+    /// The lowest change that passes, in percent, if the threshold is written with `<`.
+    at_least: Option<f64>,
+    /// The highest change that passes, in percent, if the threshold is written with `>`.
+    at_most: Option<f64>,
 }
 
 impl FromStr for Threshold {
@@ -57,8 +59,8 @@ impl FromStr for Threshold {
             text: text.trim().to_owned(),
             name: name.to_owned(),
             statistic,
-            percent,
-            is_decrease,
+            at_least: is_decrease.then_some(percent),
+            at_most: (!is_decrease).then_some(percent),
         })
     }
 }
@@ -133,10 +135,6 @@ impl Comparison {
             row.format_cell(0),
             self.sides[0].name
         );
-        let is_beyond = |percent: f64| match threshold.is_decrease {
-            true => percent < threshold.percent,
-            false => percent > threshold.percent,
-        };
         let is_limited = |side: usize| row.spreads[side].is_some_and(|spread| spread.is_limited);
         let (verdict, remark) = match row.change(side) {
             None => (Verdict::Inconclusive, "; a side lacks this measurement"),
@@ -144,7 +142,7 @@ impl Comparison {
                 Verdict::Inconclusive,
                 "; trialnet or the host limited the load of the base",
             ),
-            Some((percent, _)) if !is_beyond(percent) => (Verdict::Passed, ""),
+            Some((percent, _)) if is_within(percent, threshold.at_least, threshold.at_most) => (Verdict::Passed, ""),
             Some((_, Some(Noise::Resolution))) => (Verdict::Passed, "; that is below the resolution"),
             Some((_, Some(Noise::Spread))) => (Verdict::Inconclusive, "; the runs overlap, so repeat them more often"),
             Some(_) if is_limited(side) => (Verdict::Inconclusive, "; trialnet or the host limited the load"),
