@@ -14,6 +14,7 @@ pub(crate) mod starvation;
 
 use trialnet_model::Ms;
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record, Sample};
 use trialnet_model::verdict::Class;
@@ -22,7 +23,6 @@ use crate::excuses::execution::find_failed_execution;
 use crate::excuses::restarts::find_late_restart;
 use crate::excuses::starvation::{Starvation, tolerable_delay};
 use crate::findings::{DraftFinding, Symptom};
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::change::Change;
 use crate::view::faults::FaultId;

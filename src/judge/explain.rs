@@ -3,13 +3,14 @@
 
 use trialnet_model::Ms;
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{Class, ExcuseReport, Finding};
 
 use crate::excuses::Cause;
 use crate::findings::{DraftFinding, FindingEntry, Symptom};
-use crate::text::{format_duration, join_list};
+use crate::text::join_list;
 use crate::view::View;
 use crate::view::nodes::polls::{MAX_GAP, describe_cause};
 use crate::view::nodes::{NodeId, NodeTrack};

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::duration::format_duration;
 use trialnet_model::verdict::{
     CheckReport, FaultReport, FinalityReport, Finding, ObligationState, OverlapReport, Report, StepEnd, StepReport,
     Verdict,
@@ -14,7 +15,6 @@ use crate::checks::steps::step_title;
 use crate::expect::StepOutcome;
 use crate::explain::rank_findings;
 use crate::findings::{DraftFinding, FindingEntry};
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::load::rates::LoadView;

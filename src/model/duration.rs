@@ -1,4 +1,12 @@
-//! Durations and timestamps.
+//! Durations and timestamps, and their text.
+//!
+//! | Format | For | 250 ms | 1,050 ms | 90 s |
+//! |---|---|---|---|---|
+//! | [`Ms`]'s `Display` | a setting in a message | `250ms` | `1.0s` | `1m 30s` |
+//! | [`format_duration`] | a measurement in a message | `250ms` | `1s` | `1m 30s` |
+//! | [`format_seconds`] | the times in reports and tables | `0.2s` | `1.0s` | `90.0s` |
+//! | [`format_short`] | the same, if they are often below a second | `250 ms` | `1.0s` | `90.0s` |
+//! | [`format_exact`] | scenario files | `250ms` | `1050ms` | `90s` |
 
 use std::fmt;
 use std::time::Duration;
@@ -69,7 +77,58 @@ impl fmt::Display for Ms {
         if self.0.is_multiple_of(1000) || self.0 < 1000 {
             return write!(f, "{}", humantime::format_duration(self.duration()));
         }
-        let tenths = self.0 / 100;
-        write!(f, "{}.{}s", tenths / 10, tenths % 10)
+        f.write_str(&format_seconds(*self))
+    }
+}
+
+/// Formats a measured duration for a message. A second or more is rounded down to tenths of a second.
+#[must_use]
+pub fn format_duration(time: Ms) -> String {
+    if time.0 < 1000 {
+        return time.to_string();
+    }
+    Ms(time.0 / 100 * 100).to_string()
+}
+
+/// Formats a duration as seconds, rounded down to one decimal: `12.3s`.
+#[must_use]
+pub fn format_seconds(time: Ms) -> String {
+    let tenths = time.0 / 100;
+    format!("{}.{}s", tenths / 10, tenths % 10)
+}
+
+/// Formats a duration like [`format_seconds`], but as `212 ms` below one second.
+#[must_use]
+pub fn format_short(time: Ms) -> String {
+    if time.0 < 1000 {
+        return format!("{} ms", time.0);
+    }
+    format_seconds(time)
+}
+
+/// Formats a duration without rounding, in the syntax that [`parse`] reads.
+#[must_use]
+pub fn format_exact(time: Ms) -> String {
+    if time.0.is_multiple_of(1000) {
+        return format!("{}s", time.0 / 1000);
+    }
+    format!("{}ms", time.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_format_has_its_own_precision() {
+        let times = [250, 999, 1_050, 1_299, 90_000].map(Ms);
+        assert_eq!(
+            times.map(|time| time.to_string()),
+            ["250ms", "999ms", "1.0s", "1.2s", "1m 30s"]
+        );
+        assert_eq!(times.map(format_duration), ["250ms", "999ms", "1s", "1.2s", "1m 30s"]);
+        assert_eq!(times.map(format_seconds), ["0.2s", "0.9s", "1.0s", "1.2s", "90.0s"]);
+        assert_eq!(times.map(format_short), ["250 ms", "999 ms", "1.0s", "1.2s", "90.0s"]);
+        assert_eq!(times.map(format_exact), ["250ms", "999ms", "1050ms", "1299ms", "90s"]);
     }
 }

@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use itertools::Itertools;
+use trialnet_model::Ms;
+use trialnet_model::duration::format_seconds;
 use trialnet_model::verdict::{CheckReport, ExemptionReport, ObligationReport, ObligationState, Report};
 
-use crate::describe::{count, format_node_names, format_seconds, prefixed};
+use crate::describe::{count, format_node_names, prefixed};
 
 /// The most exemptions that are listed for one check.
 const MAX_EXEMPTIONS: usize = 2;
@@ -57,7 +59,8 @@ fn describe_exemption(
     };
     match duration_ms {
         Some((exempt, total)) => {
-            let (exempt, total) = (format_seconds(*exempt), format_seconds(*total));
+            let exempt = format_seconds(Ms(*exempt));
+            let total = format_seconds(Ms(*total));
             format!("{subject}exempt for {exempt} of {total} ({cause})")
         }
         None => format!("{subject}exempt during {cause}"),

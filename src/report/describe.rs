@@ -4,13 +4,14 @@ use std::fmt::Display;
 
 use itertools::Itertools;
 pub use trialnet_model::count;
+use trialnet_model::duration::format_seconds;
 use trialnet_model::kubernetes::objects::StepChange;
 use trialnet_model::plan::command::Place;
 use trialnet_model::plan::membership::ChangeMethod;
 use trialnet_model::plan::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Network, NodeName, OnRestart, Plan, Snapshot,
+    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Ms, Network, NodeName, OnRestart, Plan, Snapshot,
     StartCondition, Step, Targets, TxBody, Window,
 };
 
@@ -36,23 +37,7 @@ pub fn keyword(value: &impl serde::Serialize) -> String {
 #[must_use]
 pub fn from_ready(ms: i64) -> String {
     let side = if ms < 0 { "before" } else { "after" };
-    format!("{} {side} ready", format_seconds(ms.unsigned_abs()))
-}
-
-/// Formats milliseconds as seconds, truncated to one decimal: `12.3s`.
-#[must_use]
-pub fn format_seconds(ms: u64) -> String {
-    format!("{}.{}s", ms / 1000, ms % 1000 / 100)
-}
-
-/// Formats milliseconds: `212 ms` below one second, otherwise `1.9s`.
-#[must_use]
-pub fn format_duration(ms: u64) -> String {
-    if ms < 1000 {
-        format!("{ms} ms")
-    } else {
-        format_seconds(ms)
-    }
+    format!("{} {side} ready", format_seconds(Ms(ms.unsigned_abs())))
 }
 
 /// Returns the milliseconds between two instants; `None` unless both are known.
@@ -483,7 +468,7 @@ pub(crate) fn describe_exit(code: Option<i32>, signal: Option<i32>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::{Ms, sample};
+    use trialnet_model::sample;
 
     use super::*;
 
@@ -523,7 +508,6 @@ mod tests {
         assert_eq!(from_ready(12_399), "12.3s after ready");
         assert_eq!(from_ready(-400), "0.4s before ready");
         assert_eq!(elapsed(Some(100), Some(5_250)), Some(5_150));
-        assert_eq!([23, 5_150].map(format_duration), ["23 ms", "5.1s"]);
         assert_eq!(elapsed(None, Some(1)), None);
     }
 

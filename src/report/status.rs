@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use indexmap::IndexMap;
 use itertools::Itertools;
 use trialnet_model::Ms;
+use trialnet_model::duration::format_seconds;
 use trialnet_model::record::{FaultState, Phase};
 
-use crate::describe::{count, ellipsize, format_node_names, format_seconds, keyword, strip_controls, title};
+use crate::describe::{count, ellipsize, format_node_names, keyword, strip_controls, title};
 use crate::state::{ActiveFault, NodeState, RunState};
 use crate::step_lines::label;
 
@@ -23,12 +24,12 @@ impl RunState {
     pub(crate) fn clock(&self) -> String {
         match self.ready {
             Some(ready) => format!("+{}", self.format_age(ready)),
-            None => format_seconds(self.now.0),
+            None => format_seconds(self.now),
         }
     }
 
     fn format_age(&self, since: Ms) -> String {
-        format_seconds(self.now.since(since).0)
+        format_seconds(self.now.since(since))
     }
 
     /// Formats a step as `step 3/8: the chain runs`.

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools;
+use trialnet_model::duration::format_seconds;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, Window};
 
-use crate::describe::{
-    count, describe_condition, describe_step, elapsed, format_node_names, format_seconds, prefixed, wrap,
-};
+use crate::describe::{count, describe_condition, describe_step, elapsed, format_node_names, prefixed, wrap};
 use crate::ui::paint;
 
 /// The columns before a line's text: the indentation and the mark.
@@ -91,7 +90,7 @@ impl StepLines {
         let max_text = self.max_text + if time_ms.is_none() { TIME_WIDTH } else { 0 };
         let room = max_text.saturating_sub(note.chars().count()).max(max_text / 4);
         let text = wrap(&(wrap(text, room.max(1), 1).concat() + note), max_text, 1).concat();
-        match time_ms.map(format_seconds) {
+        match time_ms.map(Ms).map(format_seconds) {
             Some(time) => {
                 let width = self.padded_text;
                 format!("  {mark} {text:<width$} {}", paint::dim(&format!("{time:>7}")))
@@ -138,7 +137,7 @@ pub(crate) fn heading(plan: &Plan, provider: Option<Provider>, ready: Option<Ms>
         None | Some(Provider::Existing) => plan.backend.properties().place,
         Some(provider) => provider.as_str(),
     };
-    let ready = prefixed(", ready in ", ready.map(|time| format_seconds(time.0)));
+    let ready = prefixed(", ready in ", ready.map(format_seconds));
     format!("{}: {programs}{} on {place}{ready}", plan.title(), prefixed(" ", roles))
 }
 

@@ -7,10 +7,11 @@ use std::time::Duration;
 use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
-use trialnet_model::ScenarioPlan;
+use trialnet_model::duration::format_seconds;
 use trialnet_model::verdict::{Report, Verdict};
+use trialnet_model::{Ms, ScenarioPlan};
 
-use crate::describe::{count, format_seconds, prefixed, wrap};
+use crate::describe::{count, prefixed, wrap};
 use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
 use crate::run_dir::{JUNIT, short_path, write_atomically};
 use crate::summary::{Layout, SCREEN_LINES, details, duration_ms};
@@ -170,7 +171,7 @@ impl RunResult {
     }
 
     fn format_with_label(&self, label: &str, position: &str, note: &str, width: usize) -> String {
-        let start = format!(" {:>6} {position} ", format_seconds(duration_ms(&self.last.report)));
+        let start = format!(" {:>6} {position} ", format_seconds(Ms(duration_ms(&self.last.report))));
         let room = width
             .saturating_sub("FLAKY".len() + start.len())
             .max(self.name.len() + 3);
@@ -273,7 +274,7 @@ impl Suite {
             Status::Error => ("NOT PASSED", paint::warn),
             _ => ("PASSED", paint::good),
         };
-        let time = humantime::format_duration(Duration::from_secs(elapsed.as_secs()));
+        let time = Ms::secs(elapsed.as_secs());
         let totals = wrap(&format!("{headline} in {time}: {}", self.count_statuses()), width, 3).join("\n");
         let dir = short_path(&self.dir);
         format!(
@@ -342,7 +343,7 @@ impl Suite {
                 "status": result.status(),
                 "result": result.describe_verdict(),
                 "message": result.message(),
-                "time": format_seconds(duration_ms(&result.last.report)),
+                "time": format_seconds(Ms(duration_ms(&result.last.report))),
                 "link": link(&result.last),
                 "retried": result.retried.iter().map(link).collect_vec(),
             })

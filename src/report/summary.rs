@@ -4,11 +4,11 @@
 //! summary follows the lines of the steps, and fits on a screen. A full one also has the checks, steps and faults.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use itertools::Itertools;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::definition::Definition;
+use trialnet_model::duration::{format_seconds, format_short};
 use trialnet_model::error::InfraCode;
 use trialnet_model::plan::secrets;
 use trialnet_model::quorum::ExpectedLiveness;
@@ -18,11 +18,11 @@ use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{
     FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
-use trialnet_model::{Action, BackendKind, Invariant, Plan, ScenarioPlan, Step, StepQuorum};
+use trialnet_model::{Action, BackendKind, Invariant, Ms, Plan, ScenarioPlan, Step, StepQuorum};
 
 use crate::describe::{
-    count, elapsed, ellipsize, format_duration, format_node_names, format_seconds, from_ready, prefixed, step_result,
-    strip_controls, wrap, wrap_indented,
+    count, elapsed, ellipsize, format_node_names, from_ready, prefixed, step_result, strip_controls, wrap,
+    wrap_indented,
 };
 use crate::logs::quotes::Quotes;
 use crate::outcome::check_outcome;
@@ -197,7 +197,7 @@ fn verdict_lines(report: &Report, plan: &ScenarioPlan, width: usize) -> Vec<Stri
         ),
         Some((_, Ok(()))) | None => (finding::headline(verdict), finding::color(verdict), reason),
     };
-    let time = humantime::format_duration(Duration::from_secs((duration_ms(report) + 500) / 1000));
+    let time = Ms::secs((duration_ms(report) + 500) / 1000);
     let mut lines = wrap(&format!("{headline} in {time}: {reason}"), width, 3);
     lines[0] = lines[0].replacen(&headline, &color(&headline), 1);
     lines
@@ -387,7 +387,7 @@ impl Summary<'_> {
             self.push_row("", &format!("and {more}"), 1);
         }
         if !report.timings.is_empty() {
-            let timing = |name| Some(format!("{name} {}", format_seconds(*report.timings.get(name)?)));
+            let timing = |name| Some(format!("{name} {}", format_seconds(Ms(*report.timings.get(name)?))));
             let mut timings = ["start", "run", "settle", "teardown"].into_iter().filter_map(timing);
             self.push_row("timings", &timings.join(", "), 2);
         }
@@ -542,7 +542,7 @@ impl Summary<'_> {
             .map(|mixed| {
                 let versions = mixed.versions.join(" and ");
                 match mixed.to_ms {
-                    Some(to) => format!("{versions} for {}", format_seconds(to.abs_diff(mixed.from_ms))),
+                    Some(to) => format!("{versions} for {}", format_seconds(Ms(to.abs_diff(mixed.from_ms)))),
                     None => format!("{versions} until the end"),
                 }
             })
@@ -567,7 +567,7 @@ impl Summary<'_> {
                 StepEnd::NotReached if step.began_ms.is_none() => paint::dim,
                 StepEnd::Inconclusive | StepEnd::NotReached => paint::warn,
             };
-            let time = elapsed(step.began_ms, step.ended_ms).map(|time| format!("  ({})", format_seconds(time)));
+            let time = elapsed(step.began_ms, step.ended_ms).map(|time| format!("  ({})", format_seconds(Ms(time))));
             let planned = self.plan.steps.get(step.index);
             let overlap = planned.zip(step.overlap.as_ref());
             let overlap = prefixed("; ", overlap.map(|(step, overlap)| describe_overlap(step, overlap)));
@@ -664,7 +664,7 @@ fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String
         .filter(|one| !one.rollback)
         .filter_map(|one| one.gated_ms)
         .max();
-    let time = prefixed(" in ", elapsed(begun, ended).map(format_seconds));
+    let time = prefixed(" in ", elapsed(begun, ended).map(Ms).map(format_seconds));
     let same_version = nodes.iter().all(|one| one.from == one.to);
     let target = if same_version { "new settings" } else { to };
     let parts = [
@@ -681,14 +681,14 @@ fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String
 fn format_migrations(UpgradeReport { id, nodes, .. }: &UpgradeReport) -> Option<String> {
     let times = nodes.iter().filter_map(|one| Some((one.migration_ms?, &one.node)));
     let slowest_first = times.sorted_by_key(|(time, _)| std::cmp::Reverse(*time));
-    let text = (slowest_first.map(|(time, node)| format!("{node} {}", format_seconds(time)))).join(", ");
+    let text = (slowest_first.map(|(time, node)| format!("{node} {}", format_seconds(Ms(time))))).join(", ");
     (!text.is_empty()).then(|| format!("{id}: {text}"))
 }
 
 /// Formats a fault's timeline: `victim (kill on validator-2): verified in 23 ms, active for 5.1s, 9 blocks committed,
 /// revert verified in 110 ms, recovered in 1.9s`. The fault counts as active from its verification until its revert.
 fn format_fault(fault: &FaultReport) -> String {
-    let timed = |label: &str, time: Option<u64>| time.map(|time| format!("{label} {}", format_duration(time)));
+    let timed = |label: &str, time: Option<u64>| time.map(|time| format!("{label} {}", format_short(Ms(time))));
     let dropped = format_node_names(&fault.dropped.keys().collect_vec());
     let parts = [
         timed("verified in", elapsed(fault.planned_ms, fault.verified_ms)),

@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use trialnet_model::duration::format_seconds;
 use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
@@ -12,7 +13,7 @@ use trialnet_model::verdict::{Class, Report, StepEnd};
 use trialnet_model::{Ms, Plan, ScenarioPlan};
 
 use crate::describe::{
-    count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, format_seconds, prefixed, wrap,
+    count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, prefixed, wrap,
 };
 use crate::finding;
 use crate::run_dir::{is_network_path, relative_path};
@@ -298,7 +299,7 @@ fn describe_record(run: &RunState, at: Ms, record: &Record) -> Option<String> {
         Record::Phase(phase) => phase_name(*phase),
         Record::Ready => {
             let nodes = count(run.running_nodes(), "node");
-            format!("{}: {nodes} up after {}", paint::good("ready"), format_seconds(at.0))
+            format!("{}: {nodes} up after {}", paint::good("ready"), format_seconds(at))
         }
         Record::Node { node, event } => describe_node_event(run, node, event)?,
         Record::Trigger { step, event } => match event {
@@ -436,7 +437,7 @@ fn describe_step(run: &RunState, step: usize, state: &StepState, at: Ms) -> Stri
         // The details are in a finding.
         (StepState::Ended | StepState::Failed { .. }, _) => paint::bad("FAILED"),
     };
-    let time = (run.running_steps.get(&step)).map(|began| format!(" ({})", format_seconds(at.since(*began).0)));
+    let time = (run.running_steps.get(&step)).map(|began| format!(" ({})", format_seconds(at.since(*began))));
     format!("{} {result}{}", run.step_number(step), time.unwrap_or_default())
 }
 

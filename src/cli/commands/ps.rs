@@ -7,8 +7,9 @@ use clap::Args;
 use trialnet_agent::registry::{self, RunLiveness};
 use trialnet_kubernetes::gc::{self, ClusterRun, time_until};
 use trialnet_model::Ms;
+use trialnet_model::duration::format_seconds;
 use trialnet_model::error::InfraError;
-use trialnet_report::describe::{format_seconds, table_with_header};
+use trialnet_report::describe::table_with_header;
 use trialnet_report::ui::Ui;
 
 use super::options::ReadClusterArgs;
@@ -141,8 +142,8 @@ impl Listing {
                 (false, false) => "up",
             };
             let expires = match run.expires.map(|expires| time_until(expires, self.now)) {
-                Some((Ms(time), true)) => format!("{} ago", format_seconds(time)),
-                Some((Ms(time), false)) => format!("in {}", format_seconds(time)),
+                Some((time, true)) => format!("{} ago", format_seconds(time)),
+                Some((time, false)) => format!("in {}", format_seconds(time)),
                 None => "never".to_owned(),
             };
             [
@@ -165,7 +166,7 @@ impl Listing {
     }
 
     fn format_age(&self, since: SystemTime) -> String {
-        format_seconds(Ms::from(self.now.duration_since(since).unwrap_or_default()).0)
+        format_seconds(Ms::from(self.now.duration_since(since).unwrap_or_default()))
     }
 }
 

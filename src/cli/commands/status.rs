@@ -1,7 +1,9 @@
 //! `trialnet status` and `env`: describe a running network.
 
 use clap::Args;
-use trialnet_report::describe::{format_seconds, keyword, strip_controls, table_with_header};
+use trialnet_model::Ms;
+use trialnet_model::duration::format_seconds;
+use trialnet_report::describe::{keyword, strip_controls, table_with_header};
 use trialnet_report::finding;
 use trialnet_report::run_dir::relative_path;
 use trialnet_report::ui::Ui;
@@ -99,13 +101,13 @@ fn render(status: &Status) -> String {
     for fault in &status.faults {
         let ends = fault
             .ends_in_ms
-            .map(|time| format!(", ends in {}", format_seconds(time)))
+            .map(|time| format!(", ends in {}", format_seconds(Ms(time))))
             .unwrap_or_default();
         lines.push(format!(
             "fault {}: {}, active for {}{ends}",
             fault.id,
             fault.description,
-            format_seconds(fault.age_ms)
+            format_seconds(Ms(fault.age_ms))
         ));
     }
     for found in &status.findings {

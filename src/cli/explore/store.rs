@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use trialnet_model::duration::format_short;
 use trialnet_model::plan::explore::{Entry, Reproducer};
 use trialnet_model::plan::secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, STORED_FORMAT, count};
-use trialnet_report::describe::{format_duration, strip_controls};
+use trialnet_report::describe::strip_controls;
 use trialnet_report::exploration::{PAGE, Results, scenario_path};
 use trialnet_report::run_dir::write_atomically;
 use trialnet_report::ui::Ui;
@@ -131,7 +132,7 @@ impl Store {
     pub(super) fn print_progress(&self, text: &str) {
         self.ui.err(&format!(
             "{:>8}  {}",
-            format_duration(Ms::from(self.opened.elapsed()).0),
+            format_short(self.opened.elapsed().into()),
             strip_controls(text)
         ));
     }

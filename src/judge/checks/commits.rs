@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::duration::format_duration;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Record;
 use trialnet_model::record::tx::UncommittedTx;
@@ -15,7 +16,6 @@ use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::{Ledger, Subject};
 use crate::obligations::{Obligation, Obligations};
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::{Record, Sample};
 use trialnet_model::{Invariant, Ms};
 
@@ -13,7 +14,6 @@ use crate::checks::responses::each_polled_node;
 use crate::findings::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::Obligations;
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::nodes::NodeId;
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::{Invariant, Ms};
 
@@ -10,7 +11,6 @@ use crate::check::{Check, CheckId};
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations, each_node};
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;

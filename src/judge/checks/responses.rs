@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 
@@ -11,7 +12,6 @@ use crate::check::{Check, CheckId};
 use crate::findings::DraftFinding;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, each_node};
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::nodes::NodeId;
 use crate::view::nodes::polls::{MAX_GAP, describe_cause};

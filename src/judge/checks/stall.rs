@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::Record;
 use trialnet_model::{Invariant, Ms};
 
@@ -14,7 +15,6 @@ use crate::checks::responses::each_polled_node;
 use crate::findings::DraftFinding;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, whole_network};
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::nodes::polls::MAX_GAP;
 

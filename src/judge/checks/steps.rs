@@ -2,6 +2,7 @@
 //! the engine and the backend have recorded.
 
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
+use trialnet_model::duration::format_duration;
 use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::record::{Record, RpcFailure, StepState, UpgradeState};
 use trialnet_model::verdict::Class;
@@ -15,7 +16,7 @@ use crate::explain::fatal_error_draft;
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations, whole_network};
-use crate::text::{format_duration, join_list};
+use crate::text::join_list;
 use crate::view::View;
 use crate::view::assumptions::{ExcessOutage, MIN_OVERLAP, PowerMismatch};
 use crate::view::change::Change;

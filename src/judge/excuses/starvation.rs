@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use rangemap::RangeSet;
 use trialnet_model::Ms;
 use trialnet_model::codes::Dependency;
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::{CpuWait, NodeEvent, Record};
 
 use crate::excuses::{Cause, Excuse};
 use crate::findings::{DraftFinding, Symptom};
-use crate::text::format_duration;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;

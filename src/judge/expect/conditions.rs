@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::duration::format_duration;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::load::LoadGoal;
 use trialnet_model::record::{BalancesResult, Record, RpcFailure};
@@ -18,7 +19,7 @@ use crate::expect::series::{self, SeriesFeed};
 use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, met_after_fault};
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::Subject;
-use crate::text::{format_duration, join_list};
+use crate::text::join_list;
 use crate::view::View;
 use crate::view::fault_scope::FaultScope;
 use crate::view::faults::FaultId;

@@ -1,6 +1,7 @@
 //! `expect.halt` and `expect.recovery`, whose windows follow the lifecycle of a fault.
 
 use trialnet_model::codes::FindingCode;
+use trialnet_model::duration::format_duration;
 use trialnet_model::record::Record;
 use trialnet_model::{Condition, FaultDuration, Ms, Window};
 
@@ -8,7 +9,7 @@ use crate::checks::minority::growth_draft;
 use crate::expect::conditions::define;
 use crate::expect::rule::{Decision, Rule};
 use crate::findings::{Findings, Symptom};
-use crate::text::{format_duration, join_list};
+use crate::text::join_list;
 use crate::view::View;
 use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;

@@ -97,14 +97,6 @@ fn the_report_names_only_the_faults_that_can_excuse_a_halt() {
 }
 
 #[test]
-fn durations_are_rounded_only_from_one_second_on() {
-    assert_eq!(
-        [999, 1050, 1299].map(Ms).map(crate::text::format_duration),
-        ["999ms", "1s", "1.2s"]
-    );
-}
-
-#[test]
 fn finality_stalls_are_checked_only_on_a_chain_that_reports_finality() {
     for (finalized, limit, expected) in [
         (Some(u64::MAX), Some(Ms::secs(3)), Some(Held)),
