@@ -12,6 +12,7 @@ pub mod env;
 pub mod error;
 pub mod fault;
 pub mod files;
+pub mod histogram;
 pub mod json;
 pub mod kubernetes;
 pub mod number;

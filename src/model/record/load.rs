@@ -1,11 +1,11 @@
 //! The measurements of a load, and the expectations on them.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::Ms;
+use crate::histogram::{self, Histogram};
 
 /// The shortest period over which a load's rate is compared, in block times. Commits arrive one block at a time.
 pub const MIN_BLOCKS: u64 = 5;
@@ -62,20 +62,18 @@ pub struct BlockResults {
     pub unmatched: u64,
 }
 
-/// A histogram of commit latencies: ascending pairs of a latency, rounded to two significant digits, and a count.
+/// A stored [`Histogram`] of commit latencies, each rounded to two significant digits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Latencies(Box<[(Ms, u64)]>);
 
 impl Latencies {
     /// Combines several histograms.
     pub fn merge<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
-        Self::from_counts(parts.into_iter().flat_map(|part| part.0.iter().copied()))
-    }
-
-    fn from_counts(counts: impl Iterator<Item = (Ms, u64)>) -> Self {
-        let mut buckets = BTreeMap::new();
-        counts.for_each(|(latency, count)| *buckets.entry(latency).or_default() += count);
-        Self(buckets.into_iter().collect())
+        let mut merged = Histogram::default();
+        for (latency, count) in parts.into_iter().flat_map(Self::iter) {
+            merged.add(latency, count);
+        }
+        Self(merged.into_buckets())
     }
 
     /// Returns each distinct latency with its number of transactions, in ascending order.
@@ -86,36 +84,32 @@ impl Latencies {
     /// Returns the number of transactions.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.count_up_to(Ms(u64::MAX))
+        histogram::count(&self.0)
     }
 
     /// Returns the number of transactions whose latency is at most `limit`.
     #[must_use]
     pub fn count_up_to(&self, limit: Ms) -> u64 {
-        self.0
-            .iter()
-            .take_while(|(latency, _)| *latency <= limit)
-            .map(|(_, count)| count)
-            .sum()
+        let end = self.0.partition_point(|(latency, _)| *latency <= limit);
+        histogram::count(&self.0[..end])
     }
 
     /// Returns the nearest-rank percentile for `percent` from 1 to 100; `None` without transactions.
     #[must_use]
     pub fn percentile(&self, percent: u64) -> Option<Ms> {
-        let (rank, mut seen) = ((self.count() * percent).div_ceil(100), 0);
-        self.0.iter().find_map(|(latency, count)| {
-            seen += count;
-            (seen >= rank).then_some(*latency)
-        })
+        histogram::percentile(&self.0, percent)
     }
 }
 
 impl FromIterator<Ms> for Latencies {
     fn from_iter<I: IntoIterator<Item = Ms>>(latencies: I) -> Self {
-        Self::from_counts(latencies.into_iter().map(|Ms(latency)| {
+        let mut histogram = Histogram::default();
+        for Ms(latency) in latencies {
+            // The place value of the second digit.
             let unit = 10_u64.pow(latency.max(10).ilog10() - 1);
-            (Ms(latency.saturating_add(unit / 2) / unit * unit), 1)
-        }))
+            histogram.add(Ms(latency.saturating_add(unit / 2) / unit * unit), 1);
+        }
+        Self(histogram.into_buckets())
     }
 }
 

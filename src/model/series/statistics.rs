@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Unit;
 use crate::Ms;
+use crate::histogram::Histogram;
 
 /// The significant digits of a percentile. They limit the size of the histogram.
 const PERCENTILE_DIGITS: usize = 4;
@@ -113,15 +114,15 @@ pub struct Statistics {
     sum_of_values: f64,
     sum_of_squared_times: f64,
     sum_of_products: f64,
-    /// Ascending pairs of a rounded value and its count; `None` if no percentile is needed.
-    histogram: Option<Vec<(f64, u64)>>,
+    /// The rounded values; `None` if no percentile is needed.
+    histogram: Option<Histogram<f64>>,
 }
 
 impl Statistics {
     /// Forgets all values.
     pub fn clear(&mut self) {
         *self = Self {
-            histogram: self.histogram.as_ref().map(|_| Vec::new()),
+            histogram: self.histogram.as_ref().map(|_| Histogram::default()),
             ..Self::default()
         };
     }
@@ -133,7 +134,7 @@ impl Statistics {
             .iter()
             .any(|statistic| matches!(statistic, Statistic::Percentile(_)));
         Self {
-            histogram: has_percentile.then(Vec::new),
+            histogram: has_percentile.then(Histogram::default),
             ..Self::default()
         }
     }
@@ -141,10 +142,12 @@ impl Statistics {
     /// Adds a finite `value` that occurred `count` times at the time `at`.
     pub fn add(&mut self, at: Ms, value: f64, count: u64) {
         if self.first.is_none() {
-            (self.min, self.max) = (value, value);
+            self.min = value;
+            self.max = value;
         }
         let (start, first) = *self.first.get_or_insert((at, value));
-        let (time, change) = (at.since(start).duration().as_secs_f64(), value - first);
+        let time = at.since(start).duration().as_secs_f64();
+        let change = value - first;
         let weight = count as f64;
         self.last = value;
         self.min = self.min.min(value);
@@ -155,11 +158,7 @@ impl Statistics {
         self.sum_of_squared_times += weight * time * time;
         self.sum_of_products += weight * time * change;
         if let Some(histogram) = &mut self.histogram {
-            let rounded = round_to_digits(value, PERCENTILE_DIGITS);
-            match histogram.binary_search_by(|(known, _)| known.total_cmp(&rounded)) {
-                Ok(index) => histogram[index].1 = histogram[index].1.saturating_add(count),
-                Err(index) => histogram.insert(index, (rounded, count)),
-            }
+            histogram.add(round_to_digits(value, PERCENTILE_DIGITS), count);
         }
     }
 
@@ -167,7 +166,8 @@ impl Statistics {
     /// [`Self::new`] did not prepare for.
     #[must_use]
     pub fn get(&self, statistic: Statistic) -> Option<f64> {
-        let ((_, first), count) = (self.first?, self.count as f64);
+        let (_, first) = self.first?;
+        let count = self.count as f64;
         let value = match statistic {
             Statistic::First => first,
             Statistic::Last => self.last,
@@ -180,12 +180,8 @@ impl Statistics {
                 covariance / (count * self.sum_of_squared_times - self.sum_of_times.powi(2))
             }
             Statistic::Percentile(percent) => {
-                let rank = self.count.saturating_mul(percent.into()).div_ceil(100);
-                let mut seen = 0_u64;
-                let (value, _) = self.histogram.as_ref()?.iter().find(|(_, count)| {
-                    seen = seen.saturating_add(*count);
-                    seen >= rank
-                })?;
+                let value = self.histogram.as_ref()?.percentile(percent.into())?;
+                // Rounding may have moved the value beyond those that occurred.
                 value.clamp(self.min, self.max)
             }
         };
