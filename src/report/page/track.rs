@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use trialnet_model::histogram::Histogram;
 use trialnet_model::record::crash;
 use trialnet_model::record::{NodeEvent, RpcFailure, Sample};
 use trialnet_model::{Node, NodeName, Role};
@@ -52,8 +53,8 @@ pub(super) struct Track {
     reorgs: Vec<Reorg>,
     /// When the node's last successful poll was sent, in milliseconds from the start of the run.
     last_sample: Option<i64>,
-    /// Latency histogram: the number of responses for each duration in milliseconds.
-    latencies: BTreeMap<u32, u64>,
+    /// The durations of the successful polls, in milliseconds.
+    latencies: Histogram<u32>,
     peers: Option<[u64; 3]>,
     pub(super) powers: Vec<(i64, u64)>,
     versions: Vec<(i64, String)>,
@@ -101,10 +102,7 @@ impl Track {
             });
         }
         self.last_sample = Some(at);
-        *self
-            .latencies
-            .entry(sample.took.0.try_into().unwrap_or(u32::MAX))
-            .or_default() += 1;
+        self.latencies.add(sample.took.0.try_into().unwrap_or(u32::MAX), 1);
         if !sample.version.is_empty() {
             push_change(&mut self.versions, at, &sample.version);
         }
@@ -173,14 +171,13 @@ impl Track {
         merge_to_limit(&mut self.events, max_len, |event| event.0, join);
     }
 
-    /// Returns the `percent`-th percentile of the RPC latency in milliseconds. `responses` is the number of latencies.
-    fn latency(&self, responses: u64, percent: u64) -> u32 {
-        let mut seen = 0;
-        let reached = self.latencies.iter().find(|(_, count)| {
-            seen += **count;
-            seen >= responses * percent / 100
-        });
-        reached.map_or(0, |(latency, _)| *latency)
+    /// Returns the median, the p99 and the maximum of the RPC latency in milliseconds; `None` without responses.
+    fn latency(&self) -> Option<[u32; 3]> {
+        Some([
+            self.latencies.percentile(50)?,
+            self.latencies.percentile(99)?,
+            self.latencies.percentile(100)?,
+        ])
     }
 
     fn restarts(&self) -> u64 {
@@ -190,7 +187,6 @@ impl Track {
     /// Returns the data that the HTML report draws for `node`. Times are relative to `zero`, and the height curve is
     /// downsampled to time buckets of `width` milliseconds.
     pub(super) fn data(&self, node: &Node, zero: i64, width: i64) -> NodeData {
-        let responses: u64 = self.latencies.values().sum();
         let curve = |segment: &Segment| flatten_curve(&segment.points, width, zero);
         let failure = |&(from, to, cause, count): &FailureSpan| (from - zero, to - zero, cause, count);
         let event = |(at, description, count): &ProcessEvent| (at - zero, description.clone(), *count);
@@ -202,8 +198,8 @@ impl Track {
             heights: self.segments.iter().map(curve).collect(),
             finalized: self.finalized.iter().map(curve).collect(),
             reorgs: self.reorgs.iter().map(reorg).collect(),
-            latency: (responses > 0).then(|| [50, 99, 100].map(|percent| self.latency(responses, percent))),
-            responses,
+            latency: self.latency(),
+            responses: self.latencies.count(),
             peers: self.peers,
             powers: shifted(&self.powers, zero),
             versions: shifted(&self.versions, zero),
@@ -327,14 +323,14 @@ mod tests {
     #[test]
     fn computes_latency_percentiles() {
         let mut track = Track::default();
-        for (took, count) in [(1, 90), (5, 9), (700, 1)] {
-            track.latencies.insert(took, count);
-        }
-        assert_eq!(
-            [50, 90, 91, 99, 100].map(|percent| track.latency(100, percent)),
-            [1, 1, 5, 5, 700]
-        );
-        track.latencies = BTreeMap::from([(3, 1)]);
-        assert_eq!([50, 99, 100].map(|percent| track.latency(1, percent)), [3, 3, 3]);
+        assert_eq!(track.latency(), None);
+        track.latencies.add(5, 1);
+        assert_eq!(track.latency(), Some([5, 5, 5]));
+        track.latencies.add(1, 1);
+        track.latencies.add(700, 1);
+        assert_eq!(track.latency(), Some([5, 700, 700]));
+        track.latencies.add(1, 89);
+        track.latencies.add(5, 8);
+        assert_eq!(track.latency(), Some([1, 5, 700]));
     }
 }
