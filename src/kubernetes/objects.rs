@@ -9,7 +9,6 @@ pub mod job;
 pub mod lease;
 pub mod node_agents;
 pub mod observer;
-pub mod quantity;
 pub mod setup;
 pub(crate) mod workers;
 
@@ -32,6 +31,7 @@ use serde_json::{Value, json};
 use trialnet_model::definition::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkShape};
+use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{Kubernetes, LinkFaults, Ms, NodeName, Persistence, PullPolicy, PullSecret, containers};
 
 pub(crate) use self::files::{find_supervisor_spec, select_uploads};
@@ -370,7 +370,7 @@ pub(crate) fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, I
     let hard = json!({
         "pods": (2 * specs.len() + 1 + options.relay_pods).to_string(),
         "persistentvolumeclaims": claims.to_string(),
-        "requests.storage": quantity::bytes(parse_quantity("storage", options.volume_size())? * claims as u128),
+        "requests.storage": parse_quantity("storage", options.volume_size())?.times(claims).ceil().to_string(),
     });
     // The needs of the user's own pods are unknown.
     let hard = if options.settings.deployed.is_empty() {
@@ -485,9 +485,9 @@ fn ports<'a>(
     (component.ports.iter()).filter_map(move |name| Some((name.as_str(), *numbers?.get(name)?)))
 }
 
-/// Returns a component's (CPU, memory) requests, in millicores and thousandths of a byte. An unset request is the
-/// default request or the component's limit, whichever is lower.
-fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), InfraError> {
+/// Returns a component's (CPU, memory) requests. An unset request is the default request or the component's limit,
+/// whichever is lower.
+fn requests(spec: &NodeSpec, component: &Component) -> Result<(Quantity, Quantity), InfraError> {
     let of = |what: &str, given: &Option<String>, limit: &Option<String>, default: &str| {
         let parsed = |text: &str| parse_quantity(what, text).map_err(|error| error.on_node(&spec.name));
         match (given, limit) {
@@ -503,8 +503,8 @@ fn requests(spec: &NodeSpec, component: &Component) -> Result<(u128, u128), Infr
     ))
 }
 
-fn parse_quantity(what: &str, text: &str) -> Result<u128, InfraError> {
-    quantity::parse(text).ok_or_else(|| {
+fn parse_quantity(what: &str, text: &str) -> Result<Quantity, InfraError> {
+    Quantity::parse(text).ok_or_else(|| {
         let message = format!("{what} is \"{text}\", which is not a Kubernetes quantity such as 500m, 64Mi or 2");
         InfraError::new(InfraCode::Render, message)
     })

@@ -3,6 +3,7 @@
 pub mod labels;
 pub mod objects;
 pub mod placement;
+pub mod quantity;
 
 use std::collections::BTreeMap;
 

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{self as core, Namespace, Pod};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::api::resource;
 use kube::api::{DeleteParams, PostParams};
 use kube::{Client, ResourceExt};
 use serde_json::json;
 use trialnet_model::error::InfraError;
+use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{Ms, ObjectPatch};
 
 use super::{Api, Cause, Manifest, accepts_pod, is_ready};
-use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, patch, quantity};
+use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, patch};
 
 /// Timeout for one request to the API server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -39,7 +40,7 @@ pub struct KubeNode {
 pub struct ResourceAmount {
     /// CPU, in millicores.
     pub cpu: u128,
-    /// Memory, in thousandths of a byte, the unit of [`quantity::parse`].
+    /// Memory, in thousandths of a byte.
     pub memory: u128,
     /// A number of pods, as in a cluster node's allocatable `pods`.
     pub pods: u128,
@@ -142,11 +143,11 @@ fn requested(spec: &core::PodSpec) -> ResourceAmount {
     ResourceAmount { pods: 1, ..max }
 }
 
-fn amount(quantities: Option<&BTreeMap<String, Quantity>>) -> ResourceAmount {
+fn amount(quantities: Option<&BTreeMap<String, resource::Quantity>>) -> ResourceAmount {
     let of = |name| {
         quantities
-            .and_then(|all| quantity::parse(&all.get(name)?.0))
-            .unwrap_or(0)
+            .and_then(|all| Quantity::parse(&all.get(name)?.0))
+            .map_or(0, Quantity::thousandths)
     };
     ResourceAmount {
         cpu: of("cpu"),

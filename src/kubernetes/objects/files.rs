@@ -145,8 +145,7 @@ impl MountedFiles {
             Persistence::Ephemeral => return Ok(()),
         };
         let size: u64 = self.uploads.values().sum();
-        // A quantity is counted in thousandths.
-        if 2 * u128::from(size) <= parse_quantity("storage", storage)? / 1000 {
+        if size <= parse_quantity("storage", storage)?.bytes() / 2 {
             return Ok(());
         }
         let (shown, suggested) = (format_size(size), (10 * size).div_ceil(1 << 30));

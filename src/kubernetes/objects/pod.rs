@@ -18,7 +18,7 @@ use super::files::{MountedFiles, large_files_directory, spec_file};
 use super::manifest::{remove_unset, with};
 use super::{
     DEFAULT_REQUESTS, HOSTNAME, Image, Manifest, NODE, Options, VOTING, image_of, labels, node_meta, patch, port_name,
-    ports, pull_secret_name, quantity, requests,
+    ports, pull_secret_name, requests,
 };
 
 /// The directory into which a pod's init container copies the trialnet binary, for the other containers to mount.
@@ -311,8 +311,8 @@ fn container(
         "ports": ports(spec, component, addresses).map(port).collect_vec(),
         "resources": {
             "requests": {
-                "cpu": given.cpu.clone().unwrap_or_else(|| quantity::cpu(cpu)),
-                "memory": given.memory.clone().unwrap_or_else(|| quantity::bytes(memory)),
+                "cpu": given.cpu.clone().unwrap_or_else(|| cpu.to_string()),
+                "memory": given.memory.clone().unwrap_or_else(|| memory.ceil().to_string()),
             },
             "limits": { "cpu": given.cpu_limit, "memory": given.memory_limit },
         },

@@ -1,7 +1,8 @@
 //! The `disk_fill` fault.
 
+use trialnet_model::kubernetes::quantity::Quantity;
+
 use super::prelude::*;
-use crate::validate::network::kubernetes::parse_bytes;
 
 tables! {
     /// Fills the first volume of each target, which must be size-limited. Writes may fail and nodes may exit. Nodes
@@ -22,7 +23,7 @@ inventory::submit!(FaultType {
 impl FaultTable for DiskFill {
     fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let percent = u8::try_from(out.number_in_range(&self.percent, "percent", 1, 100)?).ok()?;
-        let size = parse_bytes(step.net.plan.kubernetes.storage.as_deref().unwrap_or(MEMORY_STORAGE))?;
+        let size = Quantity::parse(step.net.plan.kubernetes.storage.as_deref().unwrap_or(MEMORY_STORAGE))?.bytes();
         let fill = Disruption::Volume(VolumeCondition::Fill(Fill { percent, size }));
         Some(Lowered::new(
             fill,
@@ -39,7 +40,7 @@ impl FaultTable for DiskFill {
         let limit = |(target, name)| (name, step.net.plan.resources(target).memory_limit.as_deref());
         let limits: Vec<_> = step.net.plan.target_names().enumerate().map(limit).collect();
         let too_small = limits.iter().find_map(|&(name, limit)| {
-            (fault.targets.nodes().contains(name) && parse_bytes(limit?)? <= size).then_some((name, limit?))
+            (fault.targets.nodes().contains(name) && Quantity::parse(limit?)?.bytes() <= size).then_some((name, limit?))
         });
         let (message, label, help) = if step.net.plan.network.persistence != Persistence::Memory {
             (

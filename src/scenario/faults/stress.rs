@@ -1,8 +1,10 @@
 //! The `stress` fault.
 
+use trialnet_model::kubernetes::quantity::Quantity;
+
 use super::prelude::*;
 use crate::diag::Problem;
-use crate::validate::network::kubernetes::{MEBI, check_quantity, parse_bytes};
+use crate::validate::network::kubernetes::check_quantity;
 
 tables! {
     /// Consumes CPU or memory in each container of the target nodes, subject to the container's limits. Set `cpu`,
@@ -36,7 +38,7 @@ impl FaultTable for Stress {
         }
         let cpu = u32::try_from(out.number_or(&self.cpu, "cpu", 1..=MAX_THREADS, 0)?).ok()?;
         let memory = match &self.memory {
-            Some(memory) => check_quantity(memory, "`memory`", MEBI, "1Mi", out).and(parse_bytes(memory))?,
+            Some(memory) => check_quantity(memory, "`memory`", Quantity::mebibytes(1), out)?.bytes(),
             None => 0,
         };
         let threads = (cpu > 0).then(|| trialnet_model::count(cpu, "thread"));
@@ -68,8 +70,8 @@ impl FaultTable for Stress {
         let leaves_less_than = |node: &usize, room: u64| {
             let total = by_others(*node).saturating_add(allocated(fault));
             limit(*node)
-                .and_then(parse_bytes)
-                .is_some_and(|limit| limit.saturating_sub(total) < room)
+                .and_then(Quantity::parse)
+                .is_some_and(|limit| limit.bytes().saturating_sub(total) < room)
         };
         let targets: Nodes = step.net.plan.target_indices(fault.targets.nodes());
         let unlimited: Nodes = targets.iter().copied().filter(|node| limit(*node).is_none()).collect();

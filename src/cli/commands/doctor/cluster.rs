@@ -8,11 +8,12 @@ use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
 use trialnet_kubernetes::kube_nodes::check_outage_supported;
 use trialnet_kubernetes::node_agents::Source;
-use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, namespace_name, quantity};
+use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, namespace_name};
 use trialnet_kubernetes::provider::{API_SERVER_TIMEOUT, Flags};
 use trialnet_kubernetes::storage::{Pin, REMEDY, Storage};
 use trialnet_kubernetes::{access, check_installed_agents, dry_run, image, inspect, node_agents, provider, storage};
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{ObserveFrom, Plan, Provider, Resources};
 use trialnet_report::describe::count;
 
@@ -272,8 +273,9 @@ fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
     if plan.network.attach.is_some() {
         return Vec::new();
     }
-    let parse =
-        |given: &Option<String>, default| quantity::parse(given.as_deref().unwrap_or(default)).unwrap_or_default();
+    let parse = |given: &Option<String>, default| {
+        Quantity::parse(given.as_deref().unwrap_or(default)).map_or(0, Quantity::thousandths)
+    };
     let pod = |resources: &Resources, containers: usize| ResourceAmount {
         cpu: parse(&resources.cpu, DEFAULT_REQUESTS.0) * containers as u128,
         memory: parse(&resources.memory, DEFAULT_REQUESTS.1) * containers as u128,

@@ -8,6 +8,7 @@ use trialnet_chain::ChainSet;
 use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::kubernetes::labels;
+use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{
     Action, Attach, AttachGroup, Isolation, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName, ObserveFrom,
     PullSecret, Resources,
@@ -43,7 +44,7 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
     let storage = table
         .storage
         .as_ref()
-        .filter(|size| check_quantity(size, "`storage`", MEBI, "1Mi", out).is_some());
+        .filter(|size| check_quantity(size, "`storage`", Quantity::mebibytes(1), out).is_some());
     let mut kubernetes = Kubernetes {
         provider: table.provider.value(),
         context: table.context.value(),
@@ -223,7 +224,7 @@ fn validate_quota(quota: Option<&At<Named<String>>>, out: &mut Reporter<'_>) -> 
             let help = "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`";
             out.report(code::KUBERNETES, &name.at, message, "invalid name", help);
         }
-        check_quantity(amount, &format!("`{name}`"), 0.0, "0", out);
+        check_quantity(amount, &format!("`{name}`"), Quantity::ZERO, out);
     }
     Named::to_map(quota)
 }
@@ -235,12 +236,16 @@ pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &m
     };
 
     // The minimums are Kubernetes' CPU precision and the least memory in which a container can start.
-    for (request, limit, name, least, shown) in [
-        (&resources.cpu, &resources.cpu_limit, "cpu", 0.001, "1m"),
-        (&resources.memory, &resources.memory_limit, "memory", 4.0 * MEBI, "4Mi"),
+    for (request, limit, name, least) in [
+        (&resources.cpu, &resources.cpu_limit, "cpu", Quantity::millis(1)),
+        (
+            &resources.memory,
+            &resources.memory_limit,
+            "memory",
+            Quantity::mebibytes(4),
+        ),
     ] {
-        let mut parse =
-            |text: &Option<At<String>>, name: String| check_quantity(text.as_ref()?, &name, least, shown, out);
+        let mut parse = |text: &Option<At<String>>, name: String| check_quantity(text.as_ref()?, &name, least, out);
         let requested = parse(request, format!("`{name}`"));
         if let (Some(requested), Some(max), Some(at)) = (requested, parse(limit, format!("`{name}_limit`")), request)
             && requested > max
@@ -383,19 +388,17 @@ pub(crate) fn check_object_name(name: &At<String>, longest: usize, out: &mut Rep
     }
 }
 
-/// Parses `text`, the value of the key `name`, as a Kubernetes quantity. Rejects a value below the minimum `least`;
-/// `shown` is that minimum as text for the error message.
+/// Parses `text`, the value of the key `name`, as a Kubernetes quantity. Rejects a value below the minimum `least`.
 pub(crate) fn check_quantity(
     text: &At<String>,
     name: &str,
-    least: f64,
-    shown: &str,
+    least: Quantity,
     out: &mut Reporter<'_>,
-) -> Option<f64> {
-    let problem = match parse_quantity(text) {
+) -> Option<Quantity> {
+    let (message, help) = match Quantity::parse(text) {
         Some(value) if value >= least => return Some(value),
         Some(_) => (
-            format!("{name} must be at least {shown}, found {text}"),
+            format!("{name} must be at least {least}, found {text}"),
             "use a larger value; for memory, `Mi` means mebibytes and `m` means thousandths of a byte",
         ),
         None => (
@@ -403,7 +406,7 @@ pub(crate) fn check_quantity(
             "use a Kubernetes quantity, such as \"50m\" or \"2\" for CPU and \"128Mi\" or \"1Gi\" for memory",
         ),
     };
-    out.report(code::KUBERNETES, &text.at, problem.0, "invalid quantity", problem.1);
+    out.report(code::KUBERNETES, &text.at, message, "invalid quantity", help);
     None
 }
 
@@ -419,69 +422,26 @@ fn is_object_name(name: &str, longest: usize) -> bool {
     name.len() <= longest && (dots || !name.contains('.')) && name.split('.').all(part)
 }
 
-pub(crate) const MEBI: f64 = 1_048_576.0;
-
-/// Parses a quantity of bytes, rounding up.
-pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
-    parse_quantity(text).map(|bytes| bytes.ceil() as u64)
-}
-
-/// Parses a non-negative quantity like `k8s.io/apimachinery/pkg/api/resource` does: a decimal number with a binary
-/// suffix, a decimal suffix or an exponent.
-fn parse_quantity(text: &str) -> Option<f64> {
-    let split = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, suffix) = text.split_at(split);
-    if !number.contains(|c: char| c.is_ascii_digit()) {
-        return None;
-    }
-    let number: f64 = number.parse().ok()?;
-    let scale = match suffix {
-        "" => 1.0,
-        "n" => 1e-9,
-        "u" => 1e-6,
-        "m" => 1e-3,
-        "k" => 1e3,
-        "M" => 1e6,
-        "G" => 1e9,
-        "T" => 1e12,
-        "P" => 1e15,
-        "E" => 1e18,
-        "Ki" => 1024.0,
-        "Mi" => MEBI,
-        "Gi" => MEBI * 1024.0,
-        "Ti" => MEBI * MEBI,
-        "Pi" => MEBI * MEBI * 1024.0,
-        "Ei" => MEBI * MEBI * MEBI,
-        exponent => {
-            let power = exponent.strip_prefix(['e', 'E'])?;
-            10_f64.powi(power.parse().ok()?)
-        }
-    };
-    Some(number * scale)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use crate::validate::tests::load;
+
+    fn is_accepted(resources: &str) -> bool {
+        load(&format!(
+            "[network]\nchain = 'devnode'\ngroups.validator = {{ count = 4, resources = {{ {resources} }} }}"
+        ))
+        .is_ok()
+    }
 
     #[test]
-    fn parses_kubernetes_quantities() {
-        for (text, value) in [
-            ("50m", 0.05),
-            ("2", 2.0),
-            ("1.5", 1.5),
-            ("128Mi", 128.0 * MEBI),
-            ("1Gi", 1024.0 * MEBI),
-            ("1e3", 1000.0),
-            ("1E", 1e18),
-        ] {
-            let read = parse_quantity(text).unwrap_or(f64::NAN);
-            assert!((read - value).abs() <= value * 1e-12, "{text}: {read}");
-        }
-        for bad in ["", "Mi", "-1", "1 Gi", "1MB", "1gi", ".", "1.2.3", "0x10"] {
-            assert_eq!(parse_quantity(bad), None, "{bad}");
-        }
+    fn a_request_may_equal_its_limit_in_another_spelling() {
+        assert!(is_accepted("cpu = '700m', cpu_limit = '0.7'"));
+        assert!(!is_accepted("cpu = '701m', cpu_limit = '0.7'"));
+    }
+
+    #[test]
+    fn a_quantity_that_the_backend_cannot_read_is_rejected() {
+        assert!(is_accepted("memory = '1e9'"));
+        assert!(!is_accepted("memory = '1e99'"));
     }
 }
