@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use itertools::Itertools;
-use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::verdict::{CheckReport, ExemptionReport, ObligationReport, ObligationState, Report};
+use trialnet_model::{Ms, count};
 
-use crate::describe::{count, format_node_names, prefixed};
+use crate::node_names::format_node_names;
+use crate::text::prefixed;
 
 /// The most exemptions that are listed for one check.
 const MAX_EXEMPTIONS: usize = 2;

@@ -1,167 +1,18 @@
-//! Text formatting: counts, times, node lists, step descriptions and tables.
-
-use std::fmt::Display;
+//! Describes steps, faults and expectations, in terms close to the scenario language.
 
 use itertools::Itertools;
-pub use trialnet_model::count;
-use trialnet_model::duration::format_seconds;
 use trialnet_model::kubernetes::objects::StepChange;
 use trialnet_model::plan::command::Place;
 use trialnet_model::plan::membership::ChangeMethod;
 use trialnet_model::plan::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
 use trialnet_model::{
-    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Ms, Network, NodeName, OnRestart, Plan, Snapshot,
-    StartCondition, Step, Targets, TxBody, Window,
+    Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Network, NodeName, OnRestart, Plan, Snapshot,
+    StartCondition, Step, Targets, TxBody, Window, count,
 };
 
-/// Approximate maximum width of a node list, in characters.
-const NAMES_WIDTH: usize = 60;
-
-/// Formats an optional value after a prefix, such as ` on validator-0`; empty for `None`.
-#[must_use]
-pub fn prefixed(prefix: &str, value: Option<impl Display>) -> String {
-    value.map(|value| format!("{prefix}{value}")).unwrap_or_default()
-}
-
-/// Returns the name of an enum value as written in scenario files and JSON; empty if it is not serialized as a string.
-#[must_use]
-pub fn keyword(value: &impl serde::Serialize) -> String {
-    match serde_json::to_value(value) {
-        Ok(serde_json::Value::String(text)) => text,
-        _ => String::new(),
-    }
-}
-
-/// Formats milliseconds relative to when the network became ready: `12.3s after ready`, `0.4s before ready`.
-#[must_use]
-pub fn from_ready(ms: i64) -> String {
-    let side = if ms < 0 { "before" } else { "after" };
-    format!("{} {side} ready", format_seconds(Ms(ms.unsigned_abs())))
-}
-
-/// Returns the milliseconds between two instants; `None` unless both are known.
-#[must_use]
-pub fn elapsed(from: Option<i64>, to: Option<i64>) -> Option<u64> {
-    Some(to?.saturating_sub(from?).max(0).unsigned_abs())
-}
-
-/// Formats node names with index ranges: `validator-0..3,7, full-0`. A long list is truncated and prefixed with its
-/// count.
-///
-/// Prefixes appear in the order of their first node, and indices ascend. Ranges are inclusive.
-#[must_use]
-pub fn format_node_names<N: AsRef<str>>(nodes: &[N]) -> String {
-    let mut groups: indexmap::IndexMap<&str, Vec<u64>> = indexmap::IndexMap::new();
-    for node in nodes {
-        let (prefix, index) = split_name(node.as_ref());
-        groups.entry(prefix).or_default().extend(index);
-    }
-    let all = groups
-        .into_iter()
-        .map(|(prefix, indices)| format_group(prefix, indices))
-        .join(", ");
-    if all.chars().count() <= NAMES_WIDTH {
-        return all;
-    }
-    format!("{} ({})", count(nodes.len(), "node"), ellipsize(&all, NAMES_WIDTH - 12))
-}
-
-/// Splits `validator-3` into `validator` and 3. Other names are returned whole, without an index.
-fn split_name(name: &str) -> (&str, Option<u64>) {
-    name.rsplit_once('-')
-        .and_then(|(prefix, digits)| {
-            let index: u64 = digits.parse().ok()?;
-            // Otherwise `node-007` would be indistinguishable from `node-7`.
-            (index.to_string() == digits).then_some((prefix, Some(index)))
-        })
-        .unwrap_or((name, None))
-}
-
-fn format_group(prefix: &str, mut indices: Vec<u64>) -> String {
-    indices.sort_unstable();
-    indices.dedup();
-    let mut ranges = indices.chunk_by(|a, b| b - a == 1).map(|range| match range {
-        [first, _, .., last] => format!("{first}..{last}"),
-        few => few.iter().join(","),
-    });
-    prefix.to_owned() + &prefixed("-", (!indices.is_empty()).then(|| ranges.join(",")))
-}
-
-/// Truncates text to `width` characters, marking the cut with `…`. Removes escape sequences and control characters, so
-/// that node output cannot corrupt the terminal.
-#[must_use]
-pub fn ellipsize(text: &str, width: usize) -> String {
-    let text = strip_controls(text);
-    if text.chars().count() <= width {
-        return text;
-    }
-    let mut short: String = text.chars().take(width.saturating_sub(1)).collect();
-    short.truncate(short.trim_end().len());
-    short.push('…');
-    short
-}
-
-/// Removes escape sequences, and replaces control characters (including newlines) with spaces.
-#[must_use]
-pub fn strip_controls(text: &str) -> String {
-    let text = anstream::adapter::strip_str(text).to_string();
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
-}
-
-/// Wraps text to at most `lines` lines of `width` characters, at spaces where possible. Marks truncation with `…`.
-#[must_use]
-pub fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
-    // A word longer than a line, such as a hash or a path, is split anywhere, but others are not split at hyphens.
-    let options = textwrap::Options::new(width)
-        .word_separator(textwrap::WordSeparator::AsciiSpace)
-        .word_splitter(textwrap::WordSplitter::NoHyphenation)
-        .wrap_algorithm(textwrap::WrapAlgorithm::FirstFit);
-    let paragraphs = text
-        .lines()
-        .map(|line| strip_controls(line).split_whitespace().join(" "));
-    let text = paragraphs.filter(|paragraph| !paragraph.is_empty()).join("\n");
-    let mut wrapped = textwrap::wrap(&text, options).into_iter().map(String::from);
-    let mut shown = wrapped.by_ref().take(lines).collect_vec();
-    if let (Some(last), Some(_)) = (shown.last_mut(), wrapped.next()) {
-        while last.chars().count() + 2 > width
-            && let Some(space) = last.rfind(' ')
-        {
-            last.truncate(space);
-        }
-        *last = ellipsize(&format!("{last} …"), width);
-    }
-    shown
-}
-
-/// Formats left-aligned columns, two spaces apart, with `indent` before each line. The last column is not padded.
-#[must_use]
-pub fn table<const N: usize>(indent: &str, rows: &[[String; N]]) -> String {
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; N] = std::array::from_fn(width);
-    // `format!` panics at a width above 65,535.
-    let pad = |(cell, width): (&String, usize)| cell.clone() + &" ".repeat(width - cell.chars().count());
-    let line = |row: &[String; N]| format!("{indent}{}", row.iter().zip(widths).map(pad).join("  "));
-    rows.iter().map(|row| line(row).trim_end().to_owned()).join("\n")
-}
-
-/// Formats a [`table`] with column headings.
-#[must_use]
-pub fn table_with_header<const N: usize>(
-    indent: &str,
-    header: [&str; N],
-    rows: impl IntoIterator<Item = [String; N]>,
-) -> String {
-    let rows: Vec<_> = std::iter::once(header.map(str::to_owned)).chain(rows).collect();
-    table(indent, &rows)
-}
-
-/// Wraps text like [`wrap`], with `indent` spaces before each line. `width` includes the indentation.
-#[must_use]
-pub fn wrap_indented(text: &str, indent: usize, width: usize, lines: usize) -> Vec<String> {
-    let lines = wrap(text, width - indent, lines).into_iter();
-    lines.map(|line| format!("{:indent$}{line}", "")).collect()
-}
+use crate::node_names::{NAMES_WIDTH, format_node_names};
+use crate::text::{ellipsize, prefixed};
 
 /// Returns a step's title: its name, or else its ID and a description of its action.
 #[must_use]
@@ -280,14 +131,15 @@ pub fn describe_action(action: &Action) -> String {
             format!("expect {action} of {} to be blocked", format_node_names(nodes))
         }
         Action::CorruptFiles(corrupt) => {
-            let (bytes, nodes) = (count(corrupt.bytes, "byte"), format_node_names(&corrupt.nodes));
+            let bytes = count(corrupt.bytes, "byte");
+            let nodes = format_node_names(&corrupt.nodes);
             format!("corrupt {bytes} of {} on {nodes}", corrupt.file)
         }
         Action::Snapshot(Snapshot { id, nodes, restore, .. }) => match restore {
             true => format!("restore the data of {} from {id}", format_node_names(nodes)),
             false => format!("snapshot the data of {}", format_node_names(nodes)),
         },
-        Action::Mine { node, blocks } => format!("mine {} on {node}", trialnet_model::count(*blocks, "block")),
+        Action::Mine { node, blocks } => format!("mine {} on {node}", count(*blocks, "block")),
         Action::ApiOutage(time) => format!("API server outage for {time}"),
         Action::Upgrade(upgrade) => describe_upgrade(upgrade),
         Action::Membership(membership) => {
@@ -310,13 +162,18 @@ pub fn describe_action(action: &Action) -> String {
 #[must_use]
 pub fn describe_clusters(plan: &Plan) -> Vec<String> {
     let contexts = &plan.kubernetes.contexts;
+    if contexts.is_empty() {
+        return Vec::new();
+    }
     let mut clusters: indexmap::IndexMap<&str, Vec<&NodeName>> = indexmap::IndexMap::new();
-    for node in plan.network.nodes.iter().filter(|_| !contexts.is_empty()) {
+    for node in &plan.network.nodes {
         let context = contexts.get(&node.name).map_or("the default cluster", String::as_str);
         clusters.entry(context).or_default().push(&node.name);
     }
-    let describe = |(context, nodes): (&&str, &Vec<&NodeName>)| format!("{context}: {}", format_node_names(nodes));
-    clusters.iter().map(describe).collect()
+    clusters
+        .iter()
+        .map(|(context, nodes)| format!("{context}: {}", format_node_names(nodes)))
+        .collect()
 }
 
 /// Describes a change of a validator's voting power: `full-0 with power 10`, `validator-3 removed`.
@@ -330,40 +187,53 @@ pub fn describe_power(validator: &str, power: u64) -> String {
 
 /// Describes an upgrade: its target nodes, new version and rollout strategy.
 fn describe_upgrade(upgrade: &Upgrade) -> String {
-    let nodes: Vec<&NodeName> = upgrade.nodes().collect();
-    let how = match (upgrade.strategy, upgrade.halt) {
-        _ if let Some(proposal @ Proposal { plan, expedited, .. }) = &upgrade.proposal => {
-            let (kind, height) = (if *expedited { "expedited " } else { "" }, proposal.format_height());
-            format!("after {kind}upgrade plan {plan} halts them at height {height}")
-        }
-        (_, Some(height)) => format!("after they halt at height {height}"),
-        (Strategy::Batch, _) => format!("{} at once", upgrade.max_batch_size()),
-        (Strategy::Canary, _) if upgrade.max_batch_size() > 1 => {
-            format!("canary, then {} at once", upgrade.max_batch_size())
-        }
-        (other, _) => other.as_str().to_owned(),
+    if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
+        return format!("{to} replaces {from}, taking over its key");
+    }
+    let nodes = format_node_names(&upgrade.nodes().collect_vec());
+    let subject = match (&upgrade.undoes, upgrade.component()) {
+        (Some(of), _) => format!("roll back {of}: {nodes}"),
+        (None, Some(component)) => format!("upgrade {component} of {nodes}"),
+        (None, None) => format!("upgrade {nodes}"),
     };
-    let failed = match upgrade.on_failure {
+    let settings = describe_settings(&upgrade.settings);
+    let rollout = describe_rollout(upgrade);
+    let on_failure = match upgrade.on_failure {
         OnFailure::Stop => "",
         OnFailure::Rollback => ", roll back on failure",
         OnFailure::Restore => ", roll back and restore data on failure",
     };
-    let Settings { config, env, args } = &upgrade.settings;
+    format!("{subject} to {}{settings}, {rollout}{on_failure}", upgrade.to)
+}
+
+/// Describes the settings that an upgrade changes: ` with a = 1, B=2, --flag`; empty if there are none.
+fn describe_settings(settings: &Settings) -> String {
+    if settings.is_empty() {
+        return String::new();
+    }
+    let Settings { config, env, args } = settings;
     let config = config.iter().map(|(key, value)| format!("{key} = {value}"));
     let env = env.iter().map(|(name, value)| format!("{name}={value}"));
-    let settings = ellipsize(&config.chain(env).chain(args.iter().cloned()).join(", "), NAMES_WIDTH);
-    let settings = prefixed(" with ", (!upgrade.settings.is_empty()).then_some(settings));
-    if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
-        return format!("{to} replaces {from}, taking over its key");
+    let all = config.chain(env).chain(args.iter().cloned()).join(", ");
+    format!(" with {}", ellipsize(&all, NAMES_WIDTH))
+}
+
+/// Describes when the nodes of an upgrade move, or how many at once.
+fn describe_rollout(upgrade: &Upgrade) -> String {
+    if let Some(proposal @ Proposal { plan, expedited, .. }) = &upgrade.proposal {
+        let kind = if *expedited { "expedited " } else { "" };
+        let height = proposal.format_height();
+        return format!("after {kind}upgrade plan {plan} halts them at height {height}");
     }
-    let subject = match &upgrade.undoes {
-        Some(of) => format!("roll back {of}: {}", format_node_names(&nodes)),
-        None => {
-            let part = upgrade.component().map(|name| format!("{name} of "));
-            format!("upgrade {}{}", part.unwrap_or_default(), format_node_names(&nodes))
-        }
-    };
-    format!("{subject} to {}{settings}, {how}{failed}", upgrade.to)
+    if let Some(height) = upgrade.halt {
+        return format!("after they halt at height {height}");
+    }
+    let batch_size = upgrade.max_batch_size();
+    match upgrade.strategy {
+        Strategy::Batch => format!("{batch_size} at once"),
+        Strategy::Canary if batch_size > 1 => format!("canary, then {batch_size} at once"),
+        other => other.as_str().to_owned(),
+    }
 }
 
 /// Describes a fault: its kind, targets and duration.
@@ -412,10 +282,16 @@ fn describe_links(fault: &Fault) -> String {
 /// `each of validator-0..2 alone`.
 fn describe_sides(sides: &[Vec<NodeName>]) -> String {
     let alone: Vec<&NodeName> = sides.iter().filter(|side| side.len() == 1).flatten().collect();
-    let group_singles = alone.len() > 2;
-    let listed = sides.iter().filter(|side| side.len() > 1 || !group_singles);
-    let singles = group_singles.then(|| format!("each of {} alone", format_node_names(&alone)));
-    listed.map(|side| format_node_names(side)).chain(singles).join(" | ")
+    if alone.len() <= 2 {
+        return sides.iter().map(|side| format_node_names(side)).join(" | ");
+    }
+    let mut parts: Vec<String> = sides
+        .iter()
+        .filter(|side| side.len() > 1)
+        .map(|side| format_node_names(side))
+        .collect();
+    parts.push(format!("each of {} alone", format_node_names(&alone)));
+    parts.join(" | ")
 }
 
 fn describe_expectation(expect: &Expect) -> String {
@@ -468,58 +344,12 @@ pub(crate) fn describe_exit(code: Option<i32>, signal: Option<i32>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::sample;
+    use trialnet_model::{Ms, sample};
 
     use super::*;
 
     fn nodes(prefix: &str, indices: impl IntoIterator<Item = u32>) -> Vec<String> {
         indices.into_iter().map(|index| format!("{prefix}-{index}")).collect()
-    }
-
-    #[test]
-    fn node_names_collapse_into_ranges() {
-        assert_eq!(format_node_names(&nodes("validator", 0..4)), "validator-0..3");
-        assert_eq!(format_node_names(&nodes("validator", [3, 0, 1])), "validator-0,1,3");
-        assert_eq!(
-            format_node_names(&["validator-0", "full-0", "validator-1", "validator-2"]),
-            "validator-0..2, full-0"
-        );
-        assert_eq!(format_node_names(&["validator-0"]), "validator-0");
-        assert_eq!(format_node_names::<&str>(&[]), "");
-        assert_eq!(
-            format_node_names(&["alone", "node-007", "node-7"]),
-            "alone, node-007, node-7"
-        );
-        let mut many = nodes("validator", 0..10);
-        many.extend(nodes("full", 0..90));
-        assert_eq!(format_node_names(&many), "validator-0..9, full-0..89");
-        let odd = format_node_names(&nodes("validator", (0..100).step_by(2)));
-        assert!(
-            odd.starts_with("50 nodes (validator-0,2,4,") && odd.ends_with("…)"),
-            "{odd}"
-        );
-        assert!(odd.chars().count() <= NAMES_WIDTH + 2, "{odd}");
-    }
-
-    #[test]
-    fn formats_counts_and_times() {
-        assert_eq!(count(1, "step"), "1 step");
-        assert_eq!(count(0, "step"), "0 steps");
-        assert_eq!(from_ready(12_399), "12.3s after ready");
-        assert_eq!(from_ready(-400), "0.4s before ready");
-        assert_eq!(elapsed(Some(100), Some(5_250)), Some(5_150));
-        assert_eq!(elapsed(None, Some(1)), None);
-    }
-
-    #[test]
-    fn truncates_wraps_and_sanitizes_text() {
-        assert_eq!(ellipsize("abcdef", 4), "abc…");
-        assert_eq!(ellipsize("a\u{1b}[31mb\u{1b}[0m\tc\n", 9), "ab c ");
-        assert_eq!(wrap("one two three", 7, 5), ["one two", "three"]);
-        assert_eq!(wrap("one two three four", 7, 2), ["one two", "three …"]);
-        assert_eq!(wrap("x 0123456789", 4, 9), ["x", "0123", "4567", "89"]);
-        assert_eq!(wrap("first\nsecond", 20, 5), ["first", "second"]);
-        assert_eq!(wrap("", 20, 5), [""]);
     }
 
     #[test]
@@ -550,11 +380,5 @@ mod tests {
             FaultDuration::For(Ms::secs(5)),
         );
         assert_eq!(describe_fault(&leader), "pause the proposer among v-0..3 for 5s");
-    }
-
-    #[test]
-    fn a_table_is_aligned_without_trailing_spaces() {
-        let rows = [["a", "b", ""], ["long", "c", "d"]].map(|row| row.map(str::to_owned));
-        assert_eq!(table(" ", &rows), " a     b\n long  c  d");
     }
 }

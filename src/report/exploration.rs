@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use trialnet_model::count;
 use trialnet_model::plan::explore::{CandidateResult, Entry, Failure, Feature};
 
-use crate::describe::strip_controls;
+use crate::text::strip_controls;
 
 /// The page of an exploration directory.
 pub const PAGE: &str = "index.html";

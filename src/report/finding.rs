@@ -3,7 +3,9 @@
 use itertools::Itertools;
 use trialnet_model::verdict::{Finding, Report, Verdict};
 
-use crate::describe::{ellipsize, format_node_names, from_ready, prefixed};
+use crate::node_names::format_node_names;
+use crate::text::{ellipsize, prefixed};
+use crate::time::from_ready;
 use crate::ui::paint;
 
 /// Returns whether a verdict blames the chain, as opposed to the infrastructure or a lack of evidence.

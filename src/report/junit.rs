@@ -11,9 +11,11 @@ use quick_junit::{NonSuccessKind, Report as Document, SerializeError, TestCase, 
 use trialnet_model::ScenarioPlan;
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdict};
 
-use crate::describe::{elapsed, keyword, step_result, strip_controls};
+use crate::describe::step_result;
 use crate::finding;
 use crate::outcome::{check_outcome, effective_verdict};
+use crate::text::{keyword, strip_controls};
+use crate::time::elapsed;
 
 /// Maximum number of findings described in one JUnit test case.
 const MAX_FINDINGS: usize = 20;

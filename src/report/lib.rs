@@ -13,6 +13,7 @@ pub mod live;
 mod load;
 pub mod logs;
 pub mod markdown;
+pub mod node_names;
 pub mod outcome;
 pub mod page;
 pub mod repeated;
@@ -24,7 +25,10 @@ mod step_lines;
 pub mod stored_run;
 pub mod suite;
 pub mod summary;
+pub mod table;
 pub mod terminal;
+pub mod text;
+pub mod time;
 mod timings;
 pub mod ui;
 

@@ -1,10 +1,11 @@
 //! The terminal's table of load rates and latencies.
 
-use trialnet_model::Ms;
 use trialnet_model::record::load::{LoadPeriod, format_rate};
 use trialnet_model::verdict::Report;
+use trialnet_model::{Ms, count};
 
-use crate::describe::{count, prefixed, table_with_header};
+use crate::table::table_with_header;
+use crate::text::prefixed;
 
 /// The most periods that are shown for one load.
 const MAX_ROWS: usize = 12;

@@ -19,7 +19,7 @@ pub(crate) use self::format::Level;
 use self::times::Chunk;
 pub(crate) use self::times::TimesWriter;
 pub use self::times::{LogIndex, append_at};
-use crate::describe::strip_controls;
+use crate::text::strip_controls;
 
 /// The most bytes of logs that a report reads: about 250,000 lines.
 pub(crate) const MAX_REPORT_BYTES: u64 = 48 << 20;

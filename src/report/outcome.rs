@@ -4,7 +4,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
 use trialnet_model::{Action, Outcome, Plan, ScenarioPlan, Step};
 
-use crate::describe::prefixed;
+use crate::text::prefixed;
 
 /// A difference between a report and the scenario's `outcome`.
 #[derive(Debug, thiserror::Error)]

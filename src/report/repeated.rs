@@ -1,13 +1,15 @@
 //! The summary of repeated runs: pass rate and spread of timings.
 
 use itertools::Itertools;
+use trialnet_model::count;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::Verdict;
 
 use crate::compare::RunMetrics;
 use crate::compare::measurement::{Measurement, RECOVERY, SUSTAINED_RATE, Spread};
-use crate::describe::{count, table_with_header, wrap_indented};
 use crate::finding;
+use crate::table::table_with_header;
+use crate::text::wrap_indented;
 use crate::ui::paint;
 
 /// Maximum number of non-passing runs listed per scenario.

@@ -5,7 +5,7 @@ use trialnet_model::count;
 use trialnet_model::series::{BuiltinSeries, SeriesReport, Statistic};
 use trialnet_model::verdict::Report;
 
-use crate::describe::format_node_names;
+use crate::node_names::format_node_names;
 
 /// The growth of a node's memory, in bytes, from which a brief summary mentions it, if the memory has also doubled.
 const NOTABLE_GROWTH: f64 = 100.0 * 1024.0 * 1024.0;

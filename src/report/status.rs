@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use indexmap::IndexMap;
 use itertools::Itertools;
-use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::record::{FaultState, Phase};
+use trialnet_model::{Ms, count};
 
-use crate::describe::{count, ellipsize, format_node_names, keyword, strip_controls, title};
+use crate::describe::title;
+use crate::node_names::format_node_names;
 use crate::state::{ActiveFault, NodeState, RunState};
 use crate::step_lines::label;
+use crate::text::{ellipsize, keyword, strip_controls};
 
 /// The live status lists each node separately if the network has at most this many nodes.
 const FEW_NODES: usize = 6;

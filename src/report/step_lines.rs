@@ -6,9 +6,12 @@ use itertools::Itertools;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
-use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, Window};
+use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, Window, count};
 
-use crate::describe::{count, describe_condition, describe_step, elapsed, format_node_names, prefixed, wrap};
+use crate::describe::{describe_condition, describe_step};
+use crate::node_names::format_node_names;
+use crate::text::{prefixed, wrap};
+use crate::time::elapsed;
 use crate::ui::paint;
 
 /// The columns before a line's text: the indentation and the mark.

@@ -9,12 +9,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use trialnet_model::duration::format_seconds;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{Ms, ScenarioPlan};
+use trialnet_model::{Ms, ScenarioPlan, count};
 
-use crate::describe::{count, prefixed, wrap};
 use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
 use crate::run_dir::{JUNIT, short_path, write_atomically};
 use crate::summary::{Layout, SCREEN_LINES, details, duration_ms};
+use crate::text::{prefixed, wrap};
 use crate::ui::annotation::Annotation;
 use crate::ui::paint;
 use crate::{finding, junit, page};

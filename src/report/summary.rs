@@ -18,16 +18,16 @@ use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{
     FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
 };
-use trialnet_model::{Action, BackendKind, Invariant, Ms, Plan, ScenarioPlan, Step, StepQuorum};
+use trialnet_model::{Action, BackendKind, Invariant, Ms, Plan, ScenarioPlan, Step, StepQuorum, count};
 
-use crate::describe::{
-    count, elapsed, ellipsize, format_node_names, from_ready, prefixed, step_result, strip_controls, wrap,
-    wrap_indented,
-};
+use crate::describe::step_result;
 use crate::logs::quotes::Quotes;
+use crate::node_names::format_node_names;
 use crate::outcome::check_outcome;
 use crate::run_dir::{PLAN, RECORDS, REPLAY, network_path, short_path};
 use crate::step_lines::{describe_overlap, label};
+use crate::text::{ellipsize, prefixed, strip_controls, wrap, wrap_indented};
+use crate::time::{elapsed, from_ready};
 use crate::ui::{MAX_WIDTH, Ui, paint};
 use crate::{checks, finding, load, page, series_lines};
 

@@ -10,17 +10,17 @@ use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Report, StepEnd};
-use trialnet_model::{Ms, Plan, ScenarioPlan};
+use trialnet_model::{Ms, Plan, ScenarioPlan, count};
 
-use crate::describe::{
-    count, describe_exit, describe_power, describe_when, ellipsize, format_node_names, prefixed, wrap,
-};
+use crate::describe::{describe_exit, describe_power, describe_when};
 use crate::finding;
+use crate::node_names::format_node_names;
 use crate::run_dir::{is_network_path, relative_path};
 use crate::state::RunState;
 use crate::status::phase_name;
 use crate::step_lines::{StepLines, heading};
 use crate::summary::{Layout, summary};
+use crate::text::{ellipsize, prefixed, wrap};
 use crate::timings::Timings;
 use crate::ui::{LiveStatus, Ui, paint};
 

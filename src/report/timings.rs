@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use trialnet_model::record::{Milestone, Phase, Record, TimedRecord};
 use trialnet_model::{Ms, NodeName, Plan, Start};
 
-use crate::describe::table_with_header;
+use crate::table::table_with_header;
 
 /// Divides a run into consecutive stages, given its records.
 #[derive(Clone, Debug)]

@@ -26,7 +26,7 @@ use trialnet_model::error::with_causes;
 use trialnet_model::plan::secrets;
 use trialnet_model::sync::lock;
 
-use crate::describe::prefixed;
+use crate::text::prefixed;
 
 /// Maximum redraws of the live status per second.
 const REDRAW_HZ: u8 = 10;

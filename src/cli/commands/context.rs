@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools;
 use trialnet_engine::{Cancel, Keep};
 use trialnet_kubernetes::provider::Flags;
-use trialnet_report::describe::wrap_indented;
+use trialnet_report::text::wrap_indented;
 use trialnet_report::ui::{Ui, paint};
 
 use crate::run::RunOptions;

@@ -8,9 +8,9 @@ mod host;
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
-use trialnet_model::Provider;
 use trialnet_model::error::InfraError;
-use trialnet_report::describe::{count, wrap_indented};
+use trialnet_model::{Provider, count};
+use trialnet_report::text::wrap_indented;
 use trialnet_report::ui::paint;
 
 use super::context::Context;

@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueHint};
 use trialnet_model::{Capability, Ms};
-use trialnet_report::describe::table;
 use trialnet_report::run_dir::{HOME, create_git_ignored};
+use trialnet_report::table::table;
 use trialnet_scenario::explore::Generator;
 
 use super::context::Context;

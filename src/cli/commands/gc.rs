@@ -7,7 +7,7 @@ use itertools::Itertools;
 use trialnet_agent::registry::{self, GcReport};
 use trialnet_kubernetes::teardown::DEFAULT_TIMEOUT;
 use trialnet_kubernetes::{gc, provider};
-use trialnet_report::describe::count;
+use trialnet_model::count;
 use trialnet_report::ui::Ui;
 
 use super::options::WriteClusterArgs;

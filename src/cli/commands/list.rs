@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
 use itertools::Itertools;
-use trialnet_report::describe::{count, ellipsize, prefixed};
+use trialnet_model::count;
+use trialnet_report::text::{ellipsize, prefixed};
 use trialnet_report::ui::{Ui, paint};
 
 use super::scenarios::{find_files, no_scenario_found};

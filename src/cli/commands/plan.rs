@@ -8,12 +8,12 @@ use clap::{Args, ValueHint};
 use itertools::Itertools;
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{
-    Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScenarioPlan, ScheduledFault, Start, Step, env,
+    Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScenarioPlan, ScheduledFault, Start, Step, count, env,
 };
-use trialnet_report::describe::{
-    count, describe_clusters, describe_fault, describe_step, describe_when, format_node_names, keyword, prefixed,
-    table, table_with_header, title, wrap_indented,
-};
+use trialnet_report::describe::{describe_clusters, describe_fault, describe_step, describe_when, title};
+use trialnet_report::node_names::format_node_names;
+use trialnet_report::table::{table, table_with_header};
+use trialnet_report::text::{keyword, prefixed, wrap_indented};
 use trialnet_report::ui::{Ui, paint};
 
 use super::context::print_json;

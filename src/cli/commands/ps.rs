@@ -9,7 +9,7 @@ use trialnet_kubernetes::gc::{self, ClusterRun, time_until};
 use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::error::InfraError;
-use trialnet_report::describe::table_with_header;
+use trialnet_report::table::table_with_header;
 use trialnet_report::ui::Ui;
 
 use super::options::ReadClusterArgs;

@@ -7,7 +7,7 @@ use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::access::roles::{self, Options, Place, Subject};
 use trialnet_kubernetes::api::Manifest;
 use trialnet_model::PullSecret;
-use trialnet_report::describe::wrap_indented;
+use trialnet_report::text::wrap_indented;
 use trialnet_report::ui::Ui;
 
 use crate::error::CommandError;

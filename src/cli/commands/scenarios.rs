@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use itertools::Itertools;
-use trialnet_model::{BackendKind, ScenarioPlan, list};
-use trialnet_report::describe::count;
+use trialnet_model::{BackendKind, ScenarioPlan, count, list};
 use trialnet_report::ui::Ui;
 use trialnet_report::ui::annotation::Annotation;
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};

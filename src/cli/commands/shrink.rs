@@ -4,8 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
-use trialnet_model::Capability;
-use trialnet_report::describe::count;
+use trialnet_model::{Capability, count};
 use trialnet_report::run_dir::HOME;
 use trialnet_report::ui::paint;
 

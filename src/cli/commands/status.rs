@@ -3,9 +3,10 @@
 use clap::Args;
 use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;
-use trialnet_report::describe::{keyword, strip_controls, table_with_header};
 use trialnet_report::finding;
 use trialnet_report::run_dir::relative_path;
+use trialnet_report::table::table_with_header;
+use trialnet_report::text::{keyword, strip_controls};
 use trialnet_report::ui::Ui;
 
 use super::context::{Context, print_json};

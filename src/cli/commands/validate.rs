@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 use itertools::Itertools;
-use trialnet_report::describe::count;
+use trialnet_model::count;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::LoadedScenario;
 

@@ -13,9 +13,9 @@ use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;
 use trialnet_model::{Ms, STORED_FORMAT, count};
-use trialnet_report::describe::strip_controls;
 use trialnet_report::exploration::{PAGE, Results, scenario_path};
 use trialnet_report::run_dir::write_atomically;
+use trialnet_report::text::strip_controls;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::explore::Generator;
 

@@ -15,10 +15,10 @@ use std::path::{Path, PathBuf};
 use trialnet_engine::Cancel;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::{FaultReport, Report};
-use trialnet_model::{Ms, ScheduledFault};
-use trialnet_report::describe::{count, elapsed};
+use trialnet_model::{Ms, ScheduledFault, count};
 use trialnet_report::run_dir::is_network_path;
 use trialnet_report::summary::format_leftovers;
+use trialnet_report::time::elapsed;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::LoadedScenario;
 

@@ -153,7 +153,7 @@ impl RunMetrics {
         Some(Measurement {
             name: name.clone(),
             statistic,
-            label: format!("{name}.{statistic}{}", crate::describe::prefixed(" of ", of_step)),
+            label: format!("{name}.{statistic}{}", crate::text::prefixed(" of ", of_step)),
             unit: *unit,
             value: (of_nodes
                 .iter()

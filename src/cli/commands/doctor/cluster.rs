@@ -14,8 +14,7 @@ use trialnet_kubernetes::storage::{Pin, REMEDY, Storage};
 use trialnet_kubernetes::{access, check_installed_agents, dry_run, image, inspect, node_agents, provider, storage};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::kubernetes::quantity::Quantity;
-use trialnet_model::{ObserveFrom, Plan, Provider, Resources};
-use trialnet_report::describe::count;
+use trialnet_model::{ObserveFrom, Plan, Provider, Resources, count};
 
 use super::CheckResult;
 use crate::backend::used_features;

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Ms, Plan, ScenarioPlan, ScheduledFault};
-use trialnet_report::describe::elapsed;
 use trialnet_report::finding::blames_chain;
 use trialnet_report::stored_run::StoredRun;
+use trialnet_report::time::elapsed;
 
 use crate::error::{CommandError, Result};
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault};
-use trialnet_report::describe::count;
+use trialnet_model::{FaultDuration, Ms, Plan, ScheduledFault, count};
 use trialnet_scenario::document::{Document, ParseError, network_path, own_path};
 use trialnet_scenario::fault_text::{write_duration, write_fault};
 
