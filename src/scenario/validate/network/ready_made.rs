@@ -256,24 +256,30 @@ pub(super) fn lacks_funded_accounts(net: &CheckedNetwork) -> bool {
 
 /// Reports the first step for which trialnet would need an account of its own in a ready-made genesis.
 pub(super) fn check_steps(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) {
-    let needs_account = |step: &&Step| match &step.action {
-        Action::Tx(_) | Action::Load(_) | Action::Membership(_) => true,
-        Action::Expect(Expect { condition, .. }) => matches!(condition, Condition::Evidence { .. }),
-        _ => net
-            .plan
-            .proposals()
-            .any(|(proposing, ..)| proposing.index == step.index),
-    };
-    let subject = match net.plan.steps.iter().find(needs_account) {
-        _ if !lacks_funded_accounts(net) => return,
-        Some(step) => format!("step {}", step.index + 1),
-        None if net.plan.network.overrides.accounts.is_empty() => return,
-        None => "`accounts` or a service".to_owned(),
+    if !lacks_funded_accounts(net) {
+        return;
+    }
+    let plan = &net.plan;
+    let subject = if let Some(step) = plan.steps.iter().find(|step| needs_account(plan, step)) {
+        format!("step {}", step.index + 1)
+    } else if !plan.network.overrides.accounts.is_empty() {
+        "`accounts` or a service".to_owned()
+    } else {
+        return;
     };
     let message = format!("{subject} needs one of trialnet's accounts, which the genesis in `data` does not fund");
     let help = "send transactions with `run` and the keyring in a node's home, or let trialnet add its accounts and \
                 validators to that genesis with `genesis.from` instead of `data`";
     out.report(code::DATA, span, message, "has its own genesis", help);
+}
+
+/// Returns whether `step` uses one of trialnet's accounts.
+fn needs_account(plan: &Plan, step: &Step) -> bool {
+    match &step.action {
+        Action::Tx(_) | Action::Load(_) | Action::Membership(_) => true,
+        Action::Expect(Expect { condition, .. }) => matches!(condition, Condition::Evidence { .. }),
+        _ => plan.proposals().any(|(proposing, ..)| proposing.index == step.index),
+    }
 }
 
 #[cfg(test)]
