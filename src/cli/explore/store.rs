@@ -12,7 +12,7 @@ use trialnet_model::plan::secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, STORED_FORMAT, count};
+use trialnet_model::{STORED_FORMAT, count};
 use trialnet_report::exploration::{PAGE, Results, scenario_path};
 use trialnet_report::run_dir::write_atomically;
 use trialnet_report::text::strip_controls;
