@@ -35,16 +35,18 @@ impl DeclaredFailure {
     /// Returns the failure that consists of `findings`, which have this `code`.
     pub(crate) fn new(view: &View, code: FindingCode, findings: &[DraftFinding]) -> Self {
         let is_of_chain = code.class() <= Class::LivenessFailed;
-        let is_failed = |node: NodeId| {
+        let failed = view.nodes.ids_where(|node| {
             findings.iter().any(|finding| match finding.node {
+                // A missed expectation leaves nothing to repair, but a failed upgrade does.
                 Some(named) => named == node && (is_of_chain || code.family() == "upgrade"),
+                // A failure of the whole chain is one of every node.
                 None => is_of_chain && view.nodes[node].started() && !view.nodes[node].is_started_by_fault(),
             })
-        };
+        });
         Self {
             code,
             ended: view.run.now(),
-            nodes: view.nodes.ids_where(is_failed).into_iter().collect(),
+            nodes: failed.into_iter().collect(),
         }
     }
 
@@ -55,27 +57,33 @@ impl DeclaredFailure {
 
     /// Whether the finding `draft` is this failure of `step`, or follows from it.
     pub(crate) fn covers(&self, view: &View, step: usize, draft: &DraftFinding) -> bool {
-        draft.code == self.code && is_within(view, step, draft) || self.explains(view, step, draft)
+        (draft.code == self.code && is_within(view, step, draft)) || self.explains(view, step, draft)
     }
 
     /// Whether the finding `draft` follows from this failure of `step`. The failure of another step never does.
     pub(crate) fn explains(&self, view: &View, step: usize, draft: &DraftFinding) -> bool {
+        // A violation of safety is never a mere consequence, and the node must still recover.
         let can_follow = matches!(draft.class, Class::LivenessFailed | Class::ExpectationFailed)
-            && draft.code != FindingCode::LivenessNotRecovered
-            && is_within(view, step, draft);
-        can_follow
-            && match draft.node {
-                Some(node) => self.awaits_repair(view, node),
-                None => self.breaks_quorum(view),
-            }
+            && draft.code != FindingCode::LivenessNotRecovered;
+        if !can_follow || !is_within(view, step, draft) {
+            return false;
+        }
+        match draft.node {
+            Some(node) => self.awaits_repair(view, node),
+            None => self.breaks_quorum(view),
+        }
     }
 
     /// Whether the chain lacks a quorum without the nodes that await their repair.
     fn breaks_quorum(&self, view: &View) -> bool {
-        let connected = view.nodes.ids_where(|node| view.quorum.is_connected(node));
-        let is_working = |node: &&NodeId| !self.awaits_repair(view, **node);
-        let working: Vec<usize> = to_indices(connected.iter().filter(is_working));
-        self.nodes.iter().any(|node| self.awaits_repair(view, *node)) && !holds_quorum(view.chain.net(), &working)
+        if !self.nodes.iter().any(|node| self.awaits_repair(view, *node)) {
+            return false;
+        }
+        let working = view
+            .nodes
+            .ids_where(|node| view.quorum.is_connected(node) && !self.awaits_repair(view, node));
+        let working: Vec<usize> = to_indices(&working);
+        !holds_quorum(view.chain.net(), &working)
     }
 }
 

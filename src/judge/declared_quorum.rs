@@ -22,37 +22,49 @@ pub(crate) fn expects_no_quorum(step: &Step) -> bool {
 /// Returns the index of a step that declares the quorum lost through a fault or validator change whose ID `is_active`,
 /// or that allows a stall during such a fault.
 pub(crate) fn find_declared_halt(plan: &Plan, is_active: impl Fn(&str) -> bool) -> Option<usize> {
-    let mut steps = plan
+    if let Some(step) = plan
         .steps
         .iter()
-        .filter(|step| step.overrules_quorum() && expects_no_quorum(step));
-    let found = steps.find(|step| match step.expected_halt() {
-        Some(cause) => is_active(cause),
-        // A stall of finality does not name its fault.
-        None => unhealed_faults(plan, step).last().is_some_and(|cause| is_active(cause)),
-    });
-    let allows_stall = |step: &&Step| step.stalling_fault().is_some_and(&is_active);
-    plan.steps.iter().find(allows_stall).or(found).map(|step| step.index)
+        .find(|step| step.stalling_fault().is_some_and(&is_active))
+    {
+        return Some(step.index);
+    }
+    for step in &plan.steps {
+        if !step.overrules_quorum() || !expects_no_quorum(step) {
+            continue;
+        }
+        let is_cause_active = match step.expected_halt() {
+            Some(cause) => is_active(cause),
+            // A stall of finality does not name its fault.
+            None => unhealed_faults(plan, step).last().is_some_and(|cause| is_active(cause)),
+        };
+        if is_cause_active {
+            return Some(step.index);
+        }
+    }
+    None
 }
 
 /// Returns the index of a step that declares that a quorum remains under all the faults with the IDs `active`.
 pub(crate) fn find_declared_quorum(plan: &Plan, active: &[&str]) -> Option<usize> {
-    let mut steps = plan
-        .steps
-        .iter()
-        .filter(|step| step.overrules_quorum() && !expects_no_quorum(step));
-    let found = steps.find(|step| {
+    for step in &plan.steps {
+        if !step.overrules_quorum() || expects_no_quorum(step) {
+            continue;
+        }
         let tolerated = unhealed_faults(plan, step);
-        active.iter().all(|id| tolerated.iter().any(|other| other == id))
-    });
-    found.map(|step| step.index)
+        if active.iter().all(|id| tolerated.iter().any(|other| other == id)) {
+            return Some(step.index);
+        }
+    }
+    None
 }
 
 /// Returns the reason with which an invariant is waived for this step.
 pub(crate) fn describe_waiver(step: &Step) -> String {
-    let code = step
-        .stalling_fault()
-        .map_or(CONTRADICTION, |_| FindingCode::LivenessStall.as_str());
+    let code = match step.stalling_fault() {
+        Some(_) => FindingCode::LivenessStall.as_str(),
+        None => CONTRADICTION,
+    };
     format!("during the faults of step {}, which allows `{code}`", step.index + 1)
 }
 

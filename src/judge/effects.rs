@@ -29,17 +29,20 @@ pub(crate) fn net_of(plan: &Plan) -> NetworkModel {
 /// Converts a fault into input for the quorum analysis. A fault that takes down a leader that is not known yet is
 /// modeled as taking down any one of the nodes that it may choose from.
 pub(crate) fn effects_of(plan: &Plan, fault: &Fault, targets: &[usize]) -> Vec<Effect> {
-    let resolve = |effect| match (effect, &fault.targets, targets) {
-        (Effect::Down(_), Targets::Leader { among }, []) => Effect::SomeDown {
-            among: plan.node_indices(among),
-            count: 1,
-        },
-        (effect, ..) => effect,
-    };
-    effects::effects_of(plan, fault, targets)
-        .into_iter()
-        .map(resolve)
-        .collect()
+    let mut effects = effects::effects_of(plan, fault, targets);
+    if let Targets::Leader { among } = &fault.targets
+        && targets.is_empty()
+    {
+        for effect in &mut effects {
+            if matches!(effect, Effect::Down(_)) {
+                *effect = Effect::SomeDown {
+                    among: plan.node_indices(among),
+                    count: 1,
+                };
+            }
+        }
+    }
+    effects
 }
 
 /// Nodes that are up and can reach one another.
@@ -52,21 +55,21 @@ pub(crate) struct Side {
 
 /// Returns the groups of nodes that can still reach each other under these fault effects, omitting nodes that are down.
 pub(crate) fn sides(net: &NetworkModel, effects: &[Effect]) -> Vec<Side> {
-    let side = |nodes: Vec<usize>| Side {
-        has_quorum: holds_quorum(net, &nodes),
-        nodes,
-    };
-    quorum::connected_components(net, effects)
-        .into_iter()
-        .map(side)
+    let components = quorum::connected_components(net, effects).into_iter();
+    components
+        .map(|nodes| Side {
+            has_quorum: holds_quorum(net, &nodes),
+            nodes,
+        })
         .collect()
 }
 
 /// Whether `nodes` together have enough voting power to build blocks, even if they cannot finalize them.
 pub(crate) fn can_build_blocks(net: &NetworkModel, nodes: &[usize]) -> bool {
-    match net.consensus.builds_without_quorum() {
-        true => net.power_of(nodes) > 0,
-        false => holds_quorum(net, nodes),
+    if net.consensus.builds_without_quorum() {
+        net.power_of(nodes) > 0
+    } else {
+        holds_quorum(net, nodes)
     }
 }
 
@@ -79,13 +82,8 @@ pub(crate) fn grant_quorum(net: &NetworkModel, sides: &mut [Side]) -> Vec<Vec<us
     let mut granted = Vec::new();
     for side in sides.iter_mut().filter(|side| net.power_of(&side.nodes) == most) {
         side.has_quorum = true;
-        granted.push(
-            side.nodes
-                .iter()
-                .copied()
-                .filter(|node| net.key_power(*node) > 0)
-                .collect(),
-        );
+        let validators = side.nodes.iter().copied().filter(|node| net.key_power(*node) > 0);
+        granted.push(validators.collect());
     }
     granted
 }

@@ -138,7 +138,7 @@ impl Excuse {
                     && draft.class != Class::SafetyViolated;
                 let was_slowed = blames_chain && is_deadline && view.faults[fault].exceeded_scope();
                 let is_premise = draft.depends_on.contains(&fault) && view.faults[fault].no_effect().is_some();
-                is_premise || is_concurrent && (is_expectation || was_slowed)
+                is_premise || (is_concurrent && (is_expectation || was_slowed))
             }
             // A relayer or an indexer can affect any value that a scenario reads, but not the chain's progress.
             Cause::ServiceExit => {
@@ -215,12 +215,11 @@ impl Excuses {
                 ) {
                     self.listed.extend(Excuse::of_fault(view, fault));
                 }
-                for excuse in self
-                    .listed
-                    .iter_mut()
-                    .filter(|excuse| excuse.cause == Cause::FailedFault(fault))
-                {
-                    excuse.until = view.faults[fault].revert_verified();
+                // The excuse of a failed fault ends with its verified revert.
+                for excuse in &mut self.listed {
+                    if excuse.cause == Cause::FailedFault(fault) {
+                        excuse.until = view.faults[fault].revert_verified();
+                    }
                 }
             }
             _ => {}
@@ -248,15 +247,13 @@ impl Excuses {
         }
     }
 
+    /// Ends the excuse of each forced kill after which the node has reported the block in `sample`.
     fn end_forced_kills(&mut self, view: &View, sample: &Sample) {
+        let Some(node) = view.nodes.id_of(&sample.node) else {
+            return;
+        };
         for excuse in &mut self.listed {
-            if excuse.cause == Cause::ForcedKill
-                && excuse.from < sample.sent
-                && view
-                    .nodes
-                    .id_of(&sample.node)
-                    .is_some_and(|node| excuse.nodes.contains(&node))
-            {
+            if excuse.cause == Cause::ForcedKill && excuse.from < sample.sent && excuse.nodes.contains(&node) {
                 excuse.until.get_or_insert(view.run.now());
             }
         }
@@ -268,32 +265,21 @@ impl Excuses {
 
     /// Returns the excuse for a finding that was detected just now.
     pub(crate) fn find(&self, view: &View, draft: &DraftFinding) -> Option<Excuse> {
-        let unread_signers = view
-            .participation
-            .unread_above(&view.run, &view.chain)
-            .map(|height| Excuse {
-                cause: Cause::UnreadSigners,
-                description: format!("trialnet could not read the signers of the blocks above {height}"),
-                nodes: Vec::new(),
-                from: draft.since,
-                until: None,
-            });
-        let undecided_branch = draft.node.and_then(|node| {
-            Some(Excuse {
-                cause: Cause::UndecidedBranch,
-                description: view.recovery().explain_undecided_branch(node)?,
-                nodes: vec![node],
-                from: draft.since,
-                until: None,
-            })
-        });
-        let (starvation, late_restart) = (self.starvation.find(view, draft), find_late_restart(view, draft));
-        let held_sync = find_held_sync(view, draft);
-        let mut current = [starvation, late_restart, held_sync, unread_signers, undecided_branch]
+        if let Some(excuse) = self.find_listed(view, draft) {
+            return Some(excuse);
+        }
+        // These are not stored, because they depend on the finding's own period or on the current state.
+        let candidates = [
+            self.starvation.find(view, draft),
+            find_late_restart(view, draft),
+            find_held_sync(view, draft),
+            find_unread_signers(view, draft),
+            find_undecided_branch(view, draft),
+        ];
+        candidates
             .into_iter()
-            .flatten();
-        self.find_listed(view, draft)
-            .or_else(|| current.find(|excuse| excuse.covers(view, draft)))
+            .flatten()
+            .find(|excuse| excuse.covers(view, draft))
     }
 
     /// Returns an infrastructure error that accounts for a finding, which may be older than the error's record.
@@ -308,24 +294,47 @@ fn find_held_sync(view: &View, draft: &DraftFinding) -> Option<Excuse> {
     let Symptom::MissedDeadline { since, timeout } = draft.symptom else {
         return None;
     };
-    let is_involved = |node_id: NodeId| {
-        draft
-            .node
-            .map_or(view.chain.power(&view.nodes, node_id) > 0, |node| node == node_id)
-    };
-    view.nodes.ids_where(is_involved).into_iter().find_map(|node_id| {
+    // A finding about the whole network depends on every validator.
+    let involved = view.nodes.ids_where(|node| match draft.node {
+        Some(named) => named == node,
+        None => view.chain.power(&view.nodes, node) > 0,
+    });
+    for node_id in involved {
         let node = &view.nodes[node_id];
-        let (from, until) = (
-            node.process().held_sync().start.max(since),
-            node.process().held_sync().end.min(view.run.now()),
-        );
+        let from = node.process().held_sync().start.max(since);
+        let until = node.process().held_sync().end.min(view.run.now());
         let held = until.since(from);
-        (held > tolerable_delay(timeout)).then(|| Excuse {
-            cause: Cause::HeldSync,
-            description: format!("trialnet held a sync of {} for {}", node.name(), format_duration(held)),
-            nodes: vec![node_id],
-            from,
-            until: Some(until),
-        })
+        if held > tolerable_delay(timeout) {
+            return Some(Excuse {
+                cause: Cause::HeldSync,
+                description: format!("trialnet held a sync of {} for {}", node.name(), format_duration(held)),
+                nodes: vec![node_id],
+                from,
+                until: Some(until),
+            });
+        }
+    }
+    None
+}
+
+fn find_unread_signers(view: &View, draft: &DraftFinding) -> Option<Excuse> {
+    let height = view.participation.unread_above(&view.run, &view.chain)?;
+    Some(Excuse {
+        cause: Cause::UnreadSigners,
+        description: format!("trialnet could not read the signers of the blocks above {height}"),
+        nodes: Vec::new(),
+        from: draft.since,
+        until: None,
+    })
+}
+
+fn find_undecided_branch(view: &View, draft: &DraftFinding) -> Option<Excuse> {
+    let node = draft.node?;
+    Some(Excuse {
+        cause: Cause::UndecidedBranch,
+        description: view.recovery().explain_undecided_branch(node)?,
+        nodes: vec![node],
+        from: draft.since,
+        until: None,
     })
 }

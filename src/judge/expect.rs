@@ -4,11 +4,15 @@
 //! by the same rules. Only `halt`, `recovery` and the goals of a load have rules of their own.
 
 mod attempts;
-pub(crate) mod conditions;
+mod balances;
+mod checked_nodes;
+mod conditions;
+pub(crate) mod define;
 mod halts;
 mod load_goals;
 mod metrics;
 mod periods;
+pub(crate) mod progress;
 mod readings;
 mod rule;
 mod series;
@@ -20,13 +24,14 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Phase, Record, StepState};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Action, Condition, Expect, Ms, Window};
+use trialnet_model::{Action, Condition, Ms, Window};
 
 use crate::check::{Check, CheckId};
 use crate::checks::steps::unfinished_step_draft;
 use crate::declared_quorum::expects_no_quorum;
 use crate::excuses::Excuse;
 use crate::expect::attempts::Attempts;
+use crate::expect::checked_nodes::forbids_line;
 use crate::expect::conditions::NodeCondition;
 use crate::expect::halts::{HaltRule, RecoveryRule};
 use crate::expect::load_goals::LoadRule;
@@ -51,6 +56,7 @@ pub enum StepOutcome {
     Inconclusive(String),
 }
 
+/// Returns the rule that decides a step which has begun; `None` if the step expects nothing.
 fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
     let began = view.steps.get(step)?.began()?;
     Some(match &view.run.plan().steps[step].action {
@@ -100,7 +106,9 @@ impl Check for Expectations {
                 step,
                 state: StepState::Began,
             } if !self.decided.contains_key(step) && !self.open.contains_key(step) => {
-                self.open.extend(rule_of(view, *step).map(|rule| (*step, rule)));
+                if let Some(rule) = rule_of(view, *step) {
+                    self.open.insert(*step, rule);
+                }
             }
             // The engine could not run the step, which `steps` reports.
             Record::Step {
@@ -116,20 +124,19 @@ impl Check for Expectations {
         if view.run.infra_lost() {
             return;
         }
+        // The record that begins the teardown still goes to every rule, because it ends a `never` window.
         let is_teardown = view.run.closed().is_some() && *record != Record::Phase(Phase::TearingDown);
-        self.open.retain(|step, rule| {
-            let forbids_line =
-                |expect: &Expect| matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never;
-            if is_teardown && !view.run.expectation(*step).is_some_and(forbids_line) {
-                return true;
+        for (&step, rule) in &mut self.open {
+            // A node may still write a forbidden line while it shuts down.
+            if is_teardown && !view.run.expectation(step).is_some_and(forbids_line) {
+                continue;
             }
-            let Some(decision) = rule.evaluate(view, record, ledger.findings()) else {
-                return true;
-            };
-            self.decided
-                .insert(*step, conclude(view, *step, rule.as_ref(), decision, ledger));
-            false
-        });
+            if let Some(decision) = rule.evaluate(view, record, ledger.findings()) {
+                self.decided
+                    .insert(step, conclude(view, step, rule.as_ref(), decision, ledger));
+            }
+        }
+        self.open.retain(|step, _| !self.decided.contains_key(step));
     }
 
     fn judges_teardown(&self) -> bool {
@@ -141,24 +148,30 @@ impl Check for Expectations {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        // The obligation of a step with `fails_with` is its failure.
-        let decided = (self.decided.iter()).filter(|(step, _)| view.run.plan().steps[**step].fails_with.is_none());
-        let decided = decided.map(|(step, decided)| {
-            let is_valid = self.find_failed_fault(view, *step).is_none();
-            let subjects = decided.subjects.iter().filter(|_| is_valid);
-            Obligations::new(
-                decided.check,
-                subjects.map(|subject| (*subject, Obligation::Evaluated)).collect(),
-            )
-        });
-        let open = self.open.iter().map(|(step, rule)| {
-            let missing = vec![unfinished_step_draft(view, &view.run.plan().steps[*step])];
-            Obligations::new(
-                CheckId::Expectation(*step, rule.define().0.as_str()),
+        let steps = &view.run.plan().steps;
+        let mut all = Vec::new();
+        for (&step, decided) in &self.decided {
+            // The obligation of a step with `fails_with` is its failure.
+            if steps[step].fails_with.is_some() {
+                continue;
+            }
+            // Under a fault that did not work, the list stays empty, which leaves the check unchecked.
+            let mut list = Vec::new();
+            if self.find_failed_fault(view, step).is_none() {
+                list.extend(decided.subjects.iter().map(|subject| (*subject, Obligation::Evaluated)));
+            }
+            all.push(Obligations::new(decided.check, list));
+        }
+        for (&step, rule) in &self.open {
+            let (code, _) = rule.define();
+            let missing = vec![unfinished_step_draft(view, &steps[step])];
+            all.push(Obligations::new(
+                CheckId::Expectation(step, code.as_str()),
                 whole_network(missing),
-            )
-        });
-        decided.chain(open).chain(self.require_activity(view)).collect()
+            ));
+        }
+        all.extend(self.require_activity(view));
+        all
     }
 }
 
@@ -173,10 +186,10 @@ impl Expectations {
             (None, Some(rule)) => StepOutcome::Pending(rule.describe(view)),
             (None, None) => return None,
         };
-        Some(
-            self.find_failed_fault(view, step)
-                .map_or(outcome, |excuse| StepOutcome::Inconclusive(excuse.description)),
-        )
+        if let Some(excuse) = self.find_failed_fault(view, step) {
+            return Some(StepOutcome::Inconclusive(excuse.description));
+        }
+        Some(outcome)
     }
 
     /// Returns the indices of the steps whose expectation has begun, and is not decided yet.
@@ -204,12 +217,16 @@ impl Expectations {
 
     /// Returns an unchecked obligation for a run in which nothing has happened that could have failed.
     fn require_activity(&self, view: &View) -> Option<Obligations> {
-        let ready = view
-            .run
-            .ready()
-            .filter(|_| view.nodes.iter().any(|node| node.polls().last().is_some()))?;
-        let is_met = |decided: &Decided| matches!(decided.outcome, StepOutcome::Met(_));
-        if view.chain.quorum_height() > view.run.ready_height() || self.decided.values().any(is_met) {
+        // Other checks report a network that never became ready, or never responded.
+        let ready = view.run.ready()?;
+        if view.nodes.iter().all(|node| node.polls().last().is_none()) {
+            return None;
+        }
+        let is_any_met = self
+            .decided
+            .values()
+            .any(|decided| matches!(decided.outcome, StepOutcome::Met(_)));
+        if is_any_met || view.chain.quorum_height() > view.run.ready_height() {
             return None;
         }
         let expected = "at least one expectation is met or one block is committed";
@@ -258,12 +275,7 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, ledge
     let observed = rule.describe(view);
     let began = view.steps.began(&view.run, step);
     let check = CheckId::Expectation(step, code.as_str());
-    let decided = |outcome, subjects| Decided {
-        at: view.run.now(),
-        check,
-        outcome,
-        subjects,
-    };
+    let at = view.run.now();
     let draft = match decision {
         Decision::Met if is_unexplained_halt(view, step) => {
             let expected = format!("the faults leave no quorum while the expectation is checked ({condition})");
@@ -278,15 +290,22 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, ledge
             for subject in &subjects {
                 ledger.record(view, check, *subject, Evaluation::Fine);
             }
-            return decided(StepOutcome::Met(observed), subjects);
+            return Decided {
+                at,
+                check,
+                outcome: StepOutcome::Met(observed),
+                subjects,
+            };
         }
         Decision::Failed { node, when, symptom } => {
-            let height = node.map_or(Some(view.chain.quorum_height()), |node_id| view.nodes[node_id].height());
+            let height = match node {
+                // A command or a Kubernetes object has no height.
+                _ if !view.run.is_expect(step) => None,
+                Some(node) => view.nodes[node].height(),
+                None => Some(view.chain.quorum_height()),
+            };
             let draft = DraftFinding::new(code, began, format!("{condition} {when}").trim_end(), &observed);
-            draft
-                .on_node(node)
-                .at_height(height.filter(|_| view.run.is_expect(step)))
-                .with_symptom(symptom)
+            draft.on_node(node).at_height(height).with_symptom(symptom)
         }
         Decision::Unobserved(node, reason) => {
             let expected = format!("enough observations to check the expectation ({condition})");
@@ -309,5 +328,10 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, ledge
         None if draft.class < Class::Infrastructure => StepOutcome::Failed(observed),
         None => StepOutcome::Inconclusive(draft.observed),
     };
-    decided(outcome, Vec::new())
+    Decided {
+        at,
+        check,
+        outcome,
+        subjects: Vec::new(),
+    }
 }

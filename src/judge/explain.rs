@@ -28,9 +28,10 @@ pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
             count => format!("{count} times"),
         };
         observed = format!("{observed}; repeated {times}");
-        observed.extend(entry.last_height.map(|height| format!(", last at height {height}")));
+        if let Some(height) = entry.last_height {
+            observed = format!("{observed}, last at height {height}");
+        }
     }
-    let name = |node_id: NodeId| view.nodes[node_id].name().clone();
     Finding {
         code: match entry.excuse.as_ref().map(|excuse| excuse.cause) {
             Some(Cause::Starvation) => FindingCode::EvidenceStarved,
@@ -39,7 +40,7 @@ pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
         },
         class: entry.class(),
         network: None,
-        node: draft.node.map(name),
+        node: draft.node.map(|node| view.nodes[node].name().clone()),
         height: draft.height,
         expected: draft.expected.clone(),
         observed,
@@ -49,7 +50,11 @@ pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
         excuse: entry.excuse.as_ref().map(|excuse| ExcuseReport {
             code: draft.code,
             cause: excuse.description.clone(),
-            nodes: excuse.nodes.iter().copied().map(name).collect(),
+            nodes: excuse
+                .nodes
+                .iter()
+                .map(|node| view.nodes[*node].name().clone())
+                .collect(),
             from_ms: view.run.since_ready(excuse.from),
             to_ms: excuse.until.map(|at| view.run.since_ready(at)),
         }),
@@ -69,42 +74,62 @@ pub(crate) fn rank_findings(view: &View, mut entries: Vec<FindingEntry>) -> Vec<
         )
     });
     let mut findings: Vec<_> = entries.iter().map(|entry| to_finding(view, entry)).collect();
-    if let Some(first) = entries.first().filter(|first| lacks_progress(&first.draft)) {
+    if let Some(first) = entries.first()
+        && lacks_progress(&first.draft)
+    {
+        // A fatal error is the cause of the missed deadline, so it comes first and gets the diagnosis.
         if let Some(fatal) = find_fatal_error(view, first) {
             findings.insert(0, to_finding(view, &fatal));
         }
         findings[0].diagnosis = diagnose(view, &first.draft);
     }
-    if let Some(first) = findings.first_mut().filter(|first| first.class < Class::Infrastructure) {
-        first.diagnosis = [describe_inputs(view, first), std::mem::take(&mut first.diagnosis)].concat();
+    if let Some(first) = findings.first_mut()
+        && first.class < Class::Infrastructure
+    {
+        let mut lines = describe_inputs(view, first);
+        lines.append(&mut first.diagnosis);
+        first.diagnosis = lines;
     }
     findings
 }
 
 /// Describes what was different about the node of `finding`, and the block after which its state differs.
 fn describe_inputs(view: &View, finding: &Finding) -> Vec<String> {
-    let height = finding.height.filter(|_| finding.code == FindingCode::SafetyAppState);
-    let block = height.and_then(|height| view.inputs.describe_block(height));
-    let node = finding.node.as_ref().and_then(|name| view.nodes.id_of(name));
-    let differences = node.into_iter().flat_map(|node| view.describe_differences(node));
-    let differences = differences.map(|difference| format!("it differs by {difference}"));
-    let reads = node.and_then(|node| view.inputs.describe_last_reads(node));
-    block.into_iter().chain(differences).chain(reads).collect()
+    let mut lines = Vec::new();
+    if finding.code == FindingCode::SafetyAppState
+        && let Some(height) = finding.height
+    {
+        lines.extend(view.inputs.describe_block(height));
+    }
+    if let Some(name) = &finding.node
+        && let Some(node) = view.nodes.id_of(name)
+    {
+        for difference in view.describe_differences(node) {
+            lines.push(format!("it differs by {difference}"));
+        }
+        lines.extend(view.inputs.describe_last_reads(node));
+    }
+    lines
 }
 
 /// Returns a finding's position in the usual order of causes and effects.
 fn distance_from_cause(entry: &FindingEntry) -> u8 {
     let draft = &entry.draft;
-    match draft.symptom {
+    if is_exhaustion(draft.code) {
         // An exhausted resource of the whole host names the cause best.
-        _ if is_exhaustion(draft.code) => u8::from(draft.node.is_some()),
-        _ if entry.excuse.is_some() && entry.class() == Class::Infrastructure => 5,
-        // An excused failure is the reason why other evidence is missing.
-        _ if entry.excuse.is_some() => 1,
-        _ if draft.class != Class::LivenessFailed => 2,
-        Symptom::WrongValue | Symptom::Error => 2,
-        _ if draft.step.is_none() => 3,
-        _ => 4,
+        return if draft.node.is_none() { 0 } else { 1 };
+    }
+    if entry.excuse.is_some() {
+        // An infrastructure error has a finding of its own. Any other excused failure is why evidence is missing.
+        return if entry.class() == Class::Infrastructure { 5 } else { 1 };
+    }
+    // An error causes missed deadlines: first those of the invariants, and then those of the steps.
+    if draft.class != Class::LivenessFailed || matches!(draft.symptom, Symptom::WrongValue | Symptom::Error) {
+        2
+    } else if draft.step.is_none() {
+        3
+    } else {
+        4
     }
 }
 
@@ -153,29 +178,9 @@ pub(crate) fn fatal_error_draft(view: &View, node: Option<NodeId>) -> Option<Dra
 
 /// Describes the fault that ended last, and the last known state of each node. Nodes in one state share a line.
 fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
-    let ended = view
-        .faults
-        .iter()
-        .filter_map(|tracked| Some((tracked.revert_verified()?, tracked)));
-    let last = ended.filter(|(at, _)| *at <= draft.detected).max_by_key(|(at, _)| *at);
-    let mut lines: Vec<_> = last
-        .map(|(at, tracked)| {
-            let targets = join_list(
-                tracked
-                    .targets()
-                    .iter()
-                    .map(|node_id| view.nodes[*node_id].name().clone()),
-            );
-            let ago = format_duration(draft.detected.since(at));
-            format!(
-                "last fault: {} `{}` on {targets}, ended {ago} earlier",
-                tracked.fault().keyword(),
-                tracked.fault().id
-            )
-        })
-        .into_iter()
-        .collect();
+    let mut lines = Vec::from_iter(describe_last_fault(view, draft.detected));
     let mut nodes = view.nodes.ids_where(|node_id| view.nodes[node_id].started());
+    // The finding's own node comes first.
     nodes.sort_by_key(|node_id| draft.node != Some(*node_id));
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for node in nodes.into_iter().map(|node_id| &view.nodes[node_id]) {
@@ -193,28 +198,42 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
     lines
 }
 
+/// Describes the last fault that had ended at the time `detected`, if any.
+fn describe_last_fault(view: &View, detected: Ms) -> Option<String> {
+    let ended = view
+        .faults
+        .iter()
+        .filter_map(|tracked| Some((tracked.revert_verified()?, tracked)));
+    let (at, tracked) = ended.filter(|(at, _)| *at <= detected).max_by_key(|(at, _)| *at)?;
+    let fault = tracked.fault();
+    let targets = join_list(tracked.targets().iter().map(|node| view.nodes[*node].name().clone()));
+    let ago = format_duration(detected.since(at));
+    Some(format!(
+        "last fault: {} `{}` on {targets}, ended {ago} earlier",
+        fault.keyword(),
+        fault.id
+    ))
+}
+
 fn describe_state(node: &NodeTrack) -> String {
-    let mut parts: Vec<_> = node
-        .height()
-        .map(|height| format!("height {height}"))
-        .into_iter()
-        .collect();
-    match (node.polls().rpc_failure(), node.polls().last()) {
-        _ if node.process().alive() == Some(false) => parts.push("not running".to_owned()),
-        (Some(streak), _) => parts.push(describe_cause(streak.cause).to_owned()),
-        (None, Some(last)) => {
-            parts.extend(node.answers().round().map(|round| format!("round {round}")));
-            parts.push(if last.catching_up { "syncing" } else { "not syncing" }.to_owned());
-            parts.extend(node.answers().peers().map(|peers| trialnet_model::count(peers, "peer")));
-        }
-        (None, None) => parts.push("not observed".to_owned()),
+    let mut parts = Vec::new();
+    if let Some(height) = node.height() {
+        parts.push(format!("height {height}"));
     }
-    parts.extend(
-        node.answers()
-            .frequent_error()
-            .iter()
-            .map(|(line, count)| format!("{count} × {line}")),
-    );
+    if node.process().alive() == Some(false) {
+        parts.push("not running".to_owned());
+    } else if let Some(streak) = node.polls().rpc_failure() {
+        parts.push(describe_cause(streak.cause).to_owned());
+    } else if let Some(last) = node.polls().last() {
+        parts.extend(node.answers().round().map(|round| format!("round {round}")));
+        parts.push(if last.catching_up { "syncing" } else { "not syncing" }.to_owned());
+        parts.extend(node.answers().peers().map(|peers| trialnet_model::count(peers, "peer")));
+    } else {
+        parts.push("not observed".to_owned());
+    }
+    if let Some((line, count)) = node.answers().frequent_error() {
+        parts.push(format!("{count} × {line}"));
+    }
     parts.join(", ")
 }
 

@@ -61,6 +61,11 @@ impl DraftFinding {
         }
     }
 
+    /// Creates a draft that says that the `expected` evidence is missing now, and why.
+    pub(crate) fn not_evaluated(view: &View, expected: impl Into<String>, observed: impl Into<String>) -> Self {
+        Self::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed)
+    }
+
     pub(crate) fn with_symptom(self, symptom: Symptom) -> Self {
         Self { symptom, ..self }
     }
@@ -130,9 +135,11 @@ impl FindingEntry {
 
     /// Appends the finding to `entries`, or counts it as a repetition of an earlier one. Returns its index.
     pub(crate) fn merge_into(self, entries: &mut Vec<Self>) -> usize {
-        let is_same =
-            |other: &Self| other.draft.is_same(&self.draft) && other.class() == self.class() && !other.is_declared;
-        let Some(index) = entries.iter().position(is_same) else {
+        // The classes differ if only one of the two has an excuse, which must not hide the other.
+        let earlier = entries
+            .iter()
+            .position(|other| other.draft.is_same(&self.draft) && other.class() == self.class() && !other.is_declared);
+        let Some(index) = earlier else {
             entries.push(self);
             return entries.len() - 1;
         };
@@ -157,13 +164,15 @@ impl Findings {
     pub(crate) fn observe(&mut self, view: &View, record: &Record) {
         let known = self.excuses.count();
         self.excuses.observe(view, record);
-        if self.excuses.count() > known {
-            for entry in self
-                .entries
-                .iter_mut()
-                .filter(|entry| entry.class() != Class::Infrastructure)
+        if self.excuses.count() <= known {
+            return;
+        }
+        for entry in &mut self.entries {
+            // A finding that is already blamed on the infrastructure keeps its cause.
+            if entry.class() != Class::Infrastructure
+                && let Some(excuse) = self.excuses.find_listed(view, &entry.draft)
             {
-                entry.excuse = self.excuses.find_listed(view, &entry.draft).or(entry.excuse.take());
+                entry.excuse = Some(excuse);
             }
         }
     }
@@ -204,11 +213,17 @@ impl Findings {
         self.entries.get(index).filter(|entry| !entry.is_declared)
     }
 
-    /// Marks the findings that `is_declared` accepts as declared.
-    pub(crate) fn declare(&mut self, is_declared: impl Fn(&DraftFinding) -> bool) {
-        for entry in &mut self.entries {
-            entry.is_declared |= is_declared(&entry.draft);
+    /// Marks the findings that `is_declared` accepts as declared. Returns the index and the node of each that was not
+    /// declared before.
+    pub(crate) fn declare(&mut self, is_declared: impl Fn(&DraftFinding) -> bool) -> Vec<(usize, Option<NodeId>)> {
+        let mut declared = Vec::new();
+        for (index, entry) in self.entries.iter_mut().enumerate() {
+            if !entry.is_declared && is_declared(&entry.draft) {
+                entry.is_declared = true;
+                declared.push((index, entry.draft.node));
+            }
         }
+        declared
     }
 
     pub(crate) const fn starvation(&self) -> &Starvation {
@@ -221,9 +236,9 @@ impl Findings {
 
     /// Returns the findings that were added since the last call.
     pub(crate) fn take_new(&mut self) -> Vec<FindingEntry> {
-        let announced = std::mem::replace(&mut self.announced, self.entries.len());
-        let new = self.entries[announced..].iter();
-        new.filter(|entry| !entry.is_declared).cloned().collect()
+        let new = &self.entries[self.announced..];
+        self.announced = self.entries.len();
+        new.iter().filter(|entry| !entry.is_declared).cloned().collect()
     }
 
     /// Whether there is a finding with the code, node and step of `draft`.
@@ -240,18 +255,21 @@ impl Findings {
     /// Attributes to the step of `draft` an existing finding that has its code and node, but no step. Returns that
     /// finding's index.
     pub(crate) fn assign_to_step(&mut self, draft: &DraftFinding) -> Option<usize> {
-        let is_same =
-            |other: &DraftFinding| other.code == draft.code && other.node == draft.node && other.step.is_none();
-        let index = (self.entries.iter()).position(|entry| !entry.is_declared && is_same(&entry.draft))?;
-        self.entries[index].draft.step = draft.step;
-        Some(index)
+        for (index, entry) in self.entries.iter_mut().enumerate() {
+            let other = &mut entry.draft;
+            if !entry.is_declared && other.code == draft.code && other.node == draft.node && other.step.is_none() {
+                other.step = draft.step;
+                return Some(index);
+            }
+        }
+        None
     }
 
     /// Returns what was observed if the action of `step`, such as a load, did not have the required result.
     pub(crate) fn unmet_result_of(&self, step: usize) -> Option<&str> {
-        let is_unmet = |entry: &&FindingEntry| {
+        let unmet = self.entries().find(|entry| {
             entry.draft.step == Some(step) && entry.draft.code.family() == "expect" && entry.excuse.is_none()
-        };
-        self.entries().find(is_unmet).map(|entry| entry.draft.observed.as_str())
+        })?;
+        Some(&unmet.draft.observed)
     }
 }

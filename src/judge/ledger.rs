@@ -58,13 +58,17 @@ impl Tally {
     /// Adds an evaluation that was fine, or else had this `exemption`. It applies until the next one.
     fn add(&mut self, view: &View, exemption: Option<Exemption>) {
         let now = view.run.now();
-        if let Some(ready) = view.run.ready().filter(|_| view.run.settling().is_none()) {
+        if let Some(ready) = view.run.ready()
+            && view.run.settling().is_none()
+        {
+            // A fine poll just before the first step's fault must not hide that the node is exempt from then on.
             let is_first_step = self.exemption_in_steps.is_none() && now <= ready + FIRST_STEP_TIME;
             self.was_fine_in_steps |= exemption.is_none() && !is_first_step;
             self.exemption_in_steps = exemption.or(self.exemption_in_steps);
         }
         self.was_fine |= exemption.is_none();
         if self.current_exemption.map(|(current, _)| current) != exemption {
+            // Add the time of the exemption that ends now to the totals.
             self.exempt_times = self.exempt_times(view);
             self.current_exemption = exemption.map(|exemption| (exemption, now));
         }
@@ -76,7 +80,10 @@ impl Tally {
 
     /// Returns the last exemption of a subject that was exempt from the first step to the last.
     pub(crate) fn exempt_throughout(&self) -> Option<Exemption> {
-        self.exemption_in_steps.filter(|_| !self.was_fine_in_steps)
+        if self.was_fine_in_steps {
+            return None;
+        }
+        self.exemption_in_steps
     }
 
     /// Returns for how long each exemption has applied between the network's readiness and its teardown.
@@ -84,8 +91,10 @@ impl Tally {
         let mut times = self.exempt_times.clone();
         if let Some((exemption, since)) = self.current_exemption {
             let end = view.run.closed().unwrap_or(view.run.now());
+            // A network that never became ready has no time to count.
+            let start = since.max(view.run.ready().unwrap_or(end));
             let time = times.entry(exemption).or_default();
-            *time = *time + end.since(since.max(view.run.ready().unwrap_or(end)));
+            *time = *time + end.since(start);
         }
         times
     }
@@ -118,7 +127,9 @@ impl Ledger {
         match evaluation {
             Evaluation::Fine => self.tally_mut(check, subject).add(view, None),
             Evaluation::Exempt(exemption) => self.tally_mut(check, subject).add(view, Some(exemption)),
-            Evaluation::Violated(draft) => drop(self.report(view, check, *draft)),
+            Evaluation::Violated(draft) => {
+                self.report(view, check, *draft);
+            }
             Evaluation::StillViolated => {}
         }
     }
@@ -146,16 +157,18 @@ impl Ledger {
     /// Stores a finding that fails `check`, or that leaves it unchecked, unless the check is disabled. Returns the
     /// finding's excuse.
     pub(crate) fn report(&mut self, view: &View, check: CheckId, draft: DraftFinding) -> Option<Excuse> {
-        let is_disabled = check
-            .invariant()
-            .is_some_and(|invariant| view.run.is_disabled(invariant));
-        // A pod that was removed externally has its own finding, and explains the errors of faults and processes.
-        let follows_processes = matches!(check, CheckId::FAULTS | CheckId::Invariant(Invariant::Restarts));
-        if is_disabled || draft.class == Class::Infrastructure && follows_processes && self.findings.has_lost_pod(view)
+        if let Some(invariant) = check.invariant()
+            && view.run.is_disabled(invariant)
         {
             return None;
         }
+        // A pod that was removed externally has its own finding, and explains the errors of faults and processes.
+        let follows_processes = matches!(check, CheckId::FAULTS | CheckId::Invariant(Invariant::Restarts));
+        if draft.class == Class::Infrastructure && follows_processes && self.findings.has_lost_pod(view) {
+            return None;
+        }
         let subject = draft.node;
+        // The consequences of a declared failure are exempt until it is repaired.
         let mut declared = self.declared_failures.iter();
         if let Some((&step, _)) = declared.find(|(step, failure)| failure.explains(view, **step, &draft)) {
             self.tally_mut(check, subject).add(view, Some(Exemption::Step(step)));
@@ -181,17 +194,20 @@ impl Ledger {
 
     /// Stores the declared `failure` of the `step` that `began` at this time, and turns its findings into exemptions.
     pub(crate) fn declare(&mut self, view: &View, step: usize, began: Ms, failure: DeclaredFailure) {
-        let is_declared = |draft: &DraftFinding| draft.detected >= began && failure.covers(view, step, draft);
-        for Account { tallies, findings } in self.accounts.values_mut() {
-            let entries = findings.iter().filter_map(|index| self.findings.get(*index));
-            for entry in entries.filter(|entry| is_declared(&entry.draft)) {
-                let tally = tallies.entry(entry.draft.node).or_default();
+        for (index, subject) in self
+            .findings
+            .declare(|draft| draft.detected >= began && failure.covers(view, step, draft))
+        {
+            for account in self.accounts.values_mut() {
+                if !account.findings.contains(&index) {
+                    continue;
+                }
+                let tally = account.tallies.entry(subject).or_default();
                 tally.add(view, Some(Exemption::Step(step)));
                 // The violation is reported again if it outlasts the repair.
                 tally.last_violation = None;
             }
         }
-        self.findings.declare(is_declared);
         self.declared_failures.insert(step, failure);
     }
 
@@ -209,18 +225,24 @@ impl Ledger {
     /// outlasts its excuse is still reported.
     pub(crate) fn timeout_start(&self, check: CheckId, subject: Subject, began: Ms) -> Option<Ms> {
         match self.tally(check, subject).and_then(|tally| tally.last_violation) {
-            Some((at, is_excused)) if at > began => is_excused.then_some(at),
+            Some((at, is_excused)) if at > began && is_excused => Some(at),
+            Some((at, _)) if at > began => None,
             _ => Some(began),
         }
     }
 
     /// Whether a finding reports that `node` does not respond or has exited.
     pub(crate) fn reports_down(&self, view: &View, node: NodeId) -> bool {
-        let is_down = |entry: &FindingEntry| {
+        if view.nodes.has_crashed(&view.run, node) {
+            return true;
+        }
+        // An earlier finding does not count once the node responds again.
+        if view.nodes[node].polls().rpc_failure().is_none() {
+            return false;
+        }
+        self.findings_of(CheckId::RPC).any(|entry| {
             entry.draft.node == Some(node) && matches!(entry.draft.symptom, Symptom::MissedDeadline { .. })
-        };
-        view.nodes.has_crashed(&view.run, node)
-            || view.nodes[node].polls().rpc_failure().is_some() && self.findings_of(CheckId::RPC).any(is_down)
+        })
     }
 
     pub(crate) fn tally(&self, check: CheckId, subject: Subject) -> Option<&Tally> {

@@ -25,6 +25,7 @@ mod findings;
 mod ledger;
 mod obligations;
 mod report;
+mod step_title;
 mod text;
 mod view;
 
@@ -50,7 +51,6 @@ use crate::ledger::Ledger;
 use crate::obligations::Conclusion;
 pub use crate::view::View;
 use crate::view::load::rates::LoadView;
-use crate::view::nodes::NodeId;
 pub use crate::view::recovery::GateStatus;
 pub use crate::view::series::{Point, SeriesId};
 pub use crate::view::upgrade_halts::HaltStatus;
@@ -79,6 +79,7 @@ impl Judge {
     /// A recurring problem is returned only the first time. [`Judge::report`] counts the repetitions, and may blame a
     /// different node for a hash conflict, or apply an excuse that was measured later.
     pub fn feed(&mut self, record: &TimedRecord) -> Vec<Finding> {
+        // Read before the record is applied, so that every check still gets the record that closes the run.
         let was_closed = self.view.run.closed().is_some();
         let had_ended = self.view.run.ended().is_some();
         self.view.apply(record);
@@ -90,11 +91,17 @@ impl Judge {
             }
         }
         if !was_closed {
-            (self.checks.declarations).decide(&self.view, record, &mut self.ledger, &mut self.checks.agreement);
+            let Checks {
+                declarations,
+                agreement,
+                ..
+            } = &mut self.checks;
+            declarations.decide(&self.view, record, &mut self.ledger, agreement);
         }
         if *record == Record::End && !had_ended {
             self.report_unchecked();
         }
+        // A step's `fails_with` may yet account for the new findings, so they wait until it is decided.
         if declared_failures::is_undecided(&self.view) {
             return Vec::new();
         }
@@ -116,16 +123,12 @@ impl Judge {
                 self.ledger.report_on_run(&self.view, draft);
             }
         }
+        // A run that never reached its audit must not pass, even if every obligation so far has held.
         if self.view.run.auditing().is_none() && self.ledger.findings().entries().next().is_none() {
             let observed = "the run ended before the recovery was checked";
             self.ledger.report_on_run(
                 &self.view,
-                DraftFinding::new(
-                    FindingCode::EvidenceNotEvaluated,
-                    self.view.run.now(),
-                    "recovery after the last step",
-                    observed,
-                ),
+                DraftFinding::not_evaluated(&self.view, "recovery after the last step", observed),
             );
         }
     }
@@ -169,6 +172,7 @@ impl Judge {
             .checks
             .iter()
             .flat_map(|check| check.deadlines(&self.view, &self.ledger));
+        // A deadline is missed only after it has passed.
         let due = of_checks.chain(self.view.deadlines()).map(|due| due + Ms(1));
         due.filter(|due| *due > self.view.run.now()).min()
     }
@@ -179,7 +183,19 @@ impl Judge {
     pub fn should_stop(&self) -> bool {
         let stops_at_failure =
             !self.view.run.plan().invariants.continue_on_failure && !declared_failures::is_undecided(&self.view);
-        let is_final = |entry: &FindingEntry| match entry.class() {
+        if stops_at_failure && self.checks.agreement.facts.has_announced() {
+            return true;
+        }
+        self.ledger
+            .findings()
+            .entries()
+            .any(|entry| self.ends_run(entry, stops_at_failure))
+    }
+
+    /// Whether the run must end because of `entry`. A failed invariant ends it only if it `stops_at_failure`.
+    fn ends_run(&self, entry: &FindingEntry, stops_at_failure: bool) -> bool {
+        match entry.class() {
+            // If the chain has halted, the run must last until the halt has its own finding.
             Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::ServiceExited) => {
                 !may_follow_from_halt(&self.view, &entry.draft)
             }
@@ -187,9 +203,7 @@ impl Judge {
             Class::SafetyViolated => stops_at_failure,
             Class::LivenessFailed => stops_at_failure && entry.draft.step.is_none(),
             _ => false,
-        };
-        stops_at_failure && self.checks.agreement.facts.has_announced()
-            || self.ledger.findings().entries().any(is_final)
+        }
     }
 
     /// Whether the time for the final recovery has expired, so that any unmet condition is in the report.
@@ -202,8 +216,11 @@ impl Judge {
     #[must_use]
     pub fn audit_requests(&self) -> Vec<AuditRequest> {
         let mut requests = self.checks.agreement.audit_requests(&self.view);
-        let is_down = |node: NodeId| self.ledger.reports_down(&self.view, node);
-        requests.retain(|request| !self.view.nodes.id_of(&request.node).is_some_and(is_down));
+        // A node that is down has its finding, and the audit would wait for it in vain.
+        requests.retain(|request| match self.view.nodes.id_of(&request.node) {
+            Some(node) => !self.ledger.reports_down(&self.view, node),
+            None => true,
+        });
         requests
     }
 
@@ -250,8 +267,11 @@ impl Judge {
     /// Whether an expectation on `series` has begun, and is not decided yet.
     #[must_use]
     pub fn tests(&self, series: BuiltinSeries) -> bool {
-        let mut open = (self.checks.expectations.open_steps()).filter_map(|step| self.view.run.expectation(step));
-        open.any(|expect| expect.condition.builtin_series() == Some(series))
+        self.checks
+            .expectations
+            .open_steps()
+            .filter_map(|step| self.view.run.expectation(step))
+            .any(|expect| expect.condition.builtin_series() == Some(series))
     }
 
     /// Whether the chain has not kept up with a stage of the ramp with this ID, so that the load can end.
@@ -282,17 +302,20 @@ impl Judge {
         let Some(track) = self.view.steps.get(step) else {
             return StepOutcome::Inconclusive("there is no such step".to_owned());
         };
-        let declared = self.checks.declarations.outcome(step);
-        if let Some(outcome) = declared.or_else(|| self.checks.expectations.outcome(&self.view, step)) {
+        // With `fails_with`, the declaration decides instead of the step's own result.
+        if let Some(outcome) = self.checks.declarations.outcome(step) {
             return outcome;
         }
-        match (
-            track.failed().or_else(|| self.ledger.findings().unmet_result_of(step)),
-            track.ended(),
-        ) {
-            (Some(observed), _) => StepOutcome::Failed(observed.to_owned()),
-            (None, Some(_)) => StepOutcome::Met(track.load().describe()),
-            (None, None) => StepOutcome::Pending(track.load().describe()),
+        if let Some(outcome) = self.checks.expectations.outcome(&self.view, step) {
+            return outcome;
+        }
+        if let Some(observed) = track.failed().or_else(|| self.ledger.findings().unmet_result_of(step)) {
+            return StepOutcome::Failed(observed.to_owned());
+        }
+        if track.ended().is_some() {
+            StepOutcome::Met(track.load().describe())
+        } else {
+            StepOutcome::Pending(track.load().describe())
         }
     }
 }

@@ -39,9 +39,10 @@ impl Obligation {
 
     /// An excused finding leaves its obligation unchecked.
     fn of_finding(entry: &FindingEntry) -> Self {
-        match entry.class() < Class::Infrastructure {
-            true => Self::Failed(entry.draft.code),
-            false => Self::unchecked(entry.draft.clone()),
+        if entry.class() < Class::Infrastructure {
+            Self::Failed(entry.draft.code)
+        } else {
+            Self::unchecked(entry.draft.clone())
         }
     }
 }
@@ -68,8 +69,10 @@ pub(crate) fn whole_network(missing: Vec<DraftFinding>) -> Vec<(Subject, Obligat
     if missing.is_empty() {
         return vec![(None, Obligation::Evaluated)];
     }
-    let unchecked = |draft: DraftFinding| (draft.node, Obligation::unchecked(draft));
-    missing.into_iter().map(unchecked).collect()
+    missing
+        .into_iter()
+        .map(|draft| (draft.node, Obligation::unchecked(draft)))
+        .collect()
 }
 
 /// Decides the obligations of all checks. An invariant that no check has listed is unchecked, so that none can be
@@ -130,6 +133,7 @@ impl Obligations {
     pub(crate) fn with_findings<'a>(mut self, entries: impl Iterator<Item = &'a FindingEntry>) -> Self {
         for entry in entries {
             let node = entry.draft.node;
+            // The finding replaces what the check has said about its subject, unless that is another failure.
             self.list.retain(|(subject, obligation)| {
                 let is_concerned = *subject == node || subject.is_none() || node.is_none();
                 !is_concerned || matches!(obligation, Obligation::Failed(_))
@@ -141,16 +145,11 @@ impl Obligations {
 
     /// Decides each obligation by its evaluations and findings.
     pub(crate) fn conclude(mut self, view: &View, ledger: &Ledger) -> Conclusion {
-        if let Some(invariant) = self
-            .check
-            .invariant()
-            .filter(|invariant| view.run.is_disabled(*invariant) && !self.is_inapplicable)
+        if let Some(invariant) = self.check.invariant()
+            && view.run.is_disabled(invariant)
+            && !self.is_inapplicable
         {
-            let reason = match view.run.plan().network.uncheckable_invariants().contains(&invariant) {
-                true if invariant == Invariant::MaxStall => "only steps make blocks",
-                true => "the chain's definition does not provide the data",
-                false => "by `invariants.disabled`",
-            };
+            let reason = explain_disabled(view, invariant);
             return Conclusion {
                 obligations: Self::waived(self.check, reason),
                 exemptions: BTreeMap::new(),
@@ -165,9 +164,11 @@ impl Obligations {
                 other => other,
             };
             if matches!(obligation, Obligation::Evaluated) {
-                let times = tally.exempt_times(view).into_iter();
-                for (exemption, time) in times.filter(|(_, time)| !self.is_continuous || *time > Ms(0)) {
-                    exemptions.entry(exemption).or_default().insert(subject, time);
+                for (exemption, time) in tally.exempt_times(view) {
+                    // Only a continuous check measures time. For the others, an exemption counts however short it is.
+                    if !self.is_continuous || time > Ms(0) {
+                        exemptions.entry(exemption).or_default().insert(subject, time);
+                    }
                 }
             }
             self.list.push((subject, obligation));
@@ -178,6 +179,7 @@ impl Obligations {
         }
         let check = self.check;
         let mut obligations = self.with_findings(ledger.findings_of(check));
+        // A check that has listed nothing has not held.
         if obligations.list.is_empty() {
             obligations.list.push((None, Obligation::Unchecked(None)));
         }
@@ -189,7 +191,10 @@ impl Obligations {
 
     /// Returns [`Obligation::Evaluated`] only if the evaluations in `tally` make the obligation hold.
     fn decide(&self, view: &View, subject: Subject, tally: &Tally) -> Obligation {
-        if let Some(exemption) = tally.exempt_throughout().filter(|_| self.is_continuous) {
+        // Fine evaluations before and after the steps say nothing about the scenario.
+        if self.is_continuous
+            && let Some(exemption) = tally.exempt_throughout()
+        {
             return waive(view, subject, exemption);
         }
         if tally.was_fine() {
@@ -201,9 +206,8 @@ impl Obligations {
         if view.run.auditing().is_none() {
             return Obligation::Unchecked(None);
         }
-        let draft = DraftFinding::new(
-            FindingCode::EvidenceNotEvaluated,
-            view.run.now(),
+        let draft = DraftFinding::not_evaluated(
+            view,
             format!("evidence for the check `{}`", self.name()),
             "the check was never evaluated",
         );
@@ -263,15 +267,18 @@ impl Conclusion {
         });
         let end = view.run.closed().unwrap_or(view.run.now());
         let total = end.since(view.run.ready().unwrap_or(end));
-        let exemptions = self.exemptions.into_iter().map(|(exemption, times)| ExemptionReport {
-            nodes: view.nodes.names(times.keys().flatten()),
-            cause: describe_exemption(view, exemption),
-            duration_ms: times
-                .values()
-                .max()
-                .filter(|_| is_continuous)
-                .map(|time| (time.0, total.0)),
-        });
+        let mut exemptions = Vec::new();
+        for (exemption, times) in self.exemptions {
+            let duration_ms = match times.values().max() {
+                Some(longest) if is_continuous => Some((longest.0, total.0)),
+                _ => None,
+            };
+            exemptions.push(ExemptionReport {
+                nodes: view.nodes.names(times.keys().flatten()),
+                cause: describe_exemption(view, exemption),
+                duration_ms,
+            });
+        }
         CheckReport {
             name,
             step: match check {
@@ -281,8 +288,19 @@ impl Conclusion {
             extent,
             inapplicable: is_inapplicable,
             obligations: obligations.collect(),
-            exemptions: exemptions.collect(),
+            exemptions,
         }
+    }
+}
+
+/// Returns the reason with which a disabled invariant is waived.
+fn explain_disabled(view: &View, invariant: Invariant) -> &'static str {
+    if !view.run.plan().network.uncheckable_invariants().contains(&invariant) {
+        "by `invariants.disabled`"
+    } else if invariant == Invariant::MaxStall {
+        "only steps make blocks"
+    } else {
+        "the chain's definition does not provide the data"
     }
 }
 

@@ -11,10 +11,10 @@ use trialnet_model::verdict::{
 use trialnet_model::{Action, Condition, Ms, STORED_FORMAT, Step};
 
 use crate::Judge;
-use crate::checks::steps::step_title;
 use crate::expect::StepOutcome;
 use crate::explain::rank_findings;
 use crate::findings::{DraftFinding, FindingEntry};
+use crate::step_title::step_title;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::load::rates::LoadView;
@@ -43,6 +43,7 @@ impl Judge {
             .map(|check| check.into_report(view))
             .collect();
         let steps = view.run.plan().steps.iter().filter(|step| step.remote().is_none());
+        // The batches that an upgrade never reached are no skipped faults.
         let faults = view
             .faults
             .iter()
@@ -82,24 +83,32 @@ impl Judge {
         let view = &self.view;
         let track = &view.steps[step.index];
         let fault = view.faults.iter().find(|tracked| tracked.step() == Some(step.index));
-        let (state, observed) = match self.step_outcome(step.index) {
+        let (mut state, mut observed) = match self.step_outcome(step.index) {
             StepOutcome::Pending(observed) => (StepEnd::NotReached, observed),
             StepOutcome::Met(observed) => (StepEnd::Ok, observed),
             StepOutcome::Failed(observed) => (StepEnd::Failed, observed),
             StepOutcome::Inconclusive(observed) => (StepEnd::Inconclusive, observed),
         };
-        let text = match &step.action {
+        let progress = match &step.action {
             Action::Upgrade(upgrade) => view.upgrades.describe(&view.run, step.index, upgrade),
             Action::Membership(_) => view.memberships.describe(&view.nodes, step.index),
             _ => String::new(),
         };
-        let (state, observed) = match fault {
-            _ if !text.is_empty() && observed.is_empty() => (state, text),
-            _ if !text.is_empty() => (state, format!("{text}; {observed}")),
-            Some(tracked) if let Some(reason) = tracked.invalid_reason() => (StepEnd::Failed, reason),
-            Some(tracked) if observed.is_empty() => (state, describe_verification(tracked)),
-            _ => (state, observed),
-        };
+        if !progress.is_empty() {
+            observed = if observed.is_empty() {
+                progress
+            } else {
+                format!("{progress}; {observed}")
+            };
+        } else if let Some(tracked) = fault {
+            // A probe may find a fault ineffective after its step has ended.
+            if let Some(reason) = tracked.invalid_reason() {
+                state = StepEnd::Failed;
+                observed = reason;
+            } else if observed.is_empty() {
+                observed = describe_verification(tracked);
+            }
+        }
         let decided = self.checks.expectations.decided_at(step.index);
         StepReport {
             index: step.index,
@@ -143,19 +152,22 @@ fn derive_verdict(view: &View, findings: &[Finding], checks: &[CheckReport]) -> 
 
 /// Returns `None` for a chain with instant finality.
 fn finality_report(view: &View) -> Option<FinalityReport> {
-    let (chain, branches) = (&view.chain, &view.branches);
-    let has_depth = view.run.plan().network.records_branches();
+    let View { chain, branches, .. } = view;
+    let finalized = match chain.finalized_height() {
+        Some(height) => height,
+        // The nodes report no finalized height, so a block is final at a depth.
+        None if view.run.plan().network.records_branches() => chain.final_height(chain.max_height()),
+        None => return None,
+    };
     let mut report = FinalityReport {
         head: chain.max_height(),
-        finalized: (chain.finalized_height()).or(has_depth.then(|| chain.final_height(chain.max_height())))?,
+        finalized,
         reorgs: branches.reorgs(),
         ..FinalityReport::default()
     };
     for node in view.nodes.chain_nodes() {
-        let (seen, unseen) = (
-            branches.deepest_reorg(node.id()),
-            branches.unseen_depth(&view.run, node.id()),
-        );
+        let seen = branches.deepest_reorg(node.id());
+        let unseen = branches.unseen_depth(&view.run, node.id());
         report.max_reorg_depth = report.max_reorg_depth.max(seen);
         if seen > 0 {
             report.reorg_depths.insert(node.name().clone(), seen);
@@ -168,7 +180,6 @@ fn finality_report(view: &View) -> Option<FinalityReport> {
 }
 
 fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
-    let ms = |at: Option<Ms>| at.map(|at| view.run.since_ready(at));
     FaultReport {
         id: tracked.fault().id.clone(),
         kind: tracked.fault().keyword().to_owned(),
@@ -177,13 +188,13 @@ fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
             .iter()
             .map(|node| view.nodes[*node].name().clone())
             .collect(),
-        planned_ms: ms(tracked.planned()),
-        injected_ms: ms(tracked.injected()),
-        verified_ms: ms(tracked.verified()),
+        planned_ms: since_ready(view, tracked.planned()),
+        injected_ms: since_ready(view, tracked.injected()),
+        verified_ms: since_ready(view, tracked.verified()),
         blocks: tracked.commits().map(|commits| commits.blocks()),
-        manual_heal_ms: ms(tracked.manual_heal()),
-        reverted_ms: ms(tracked.reverted()),
-        revert_verified_ms: ms(tracked.revert_verified()),
+        manual_heal_ms: since_ready(view, tracked.manual_heal()),
+        reverted_ms: since_ready(view, tracked.reverted()),
+        revert_verified_ms: since_ready(view, tracked.revert_verified()),
         recovery_ms: tracked
             .recovered()
             .zip(tracked.revert_verified())
@@ -195,6 +206,12 @@ fn fault_report(view: &View, tracked: &FaultTrack) -> FaultReport {
     }
 }
 
+/// Converts a time to milliseconds from when the network became ready.
+fn since_ready(view: &View, at: Option<Ms>) -> Option<i64> {
+    at.map(|at| view.run.since_ready(at))
+}
+
+/// Returns the length of each phase that the run has had, in milliseconds.
 fn timings(view: &View) -> BTreeMap<String, u64> {
     let run = &view.run;
     let spans = [
@@ -208,8 +225,15 @@ fn timings(view: &View) -> BTreeMap<String, u64> {
         ("settle", run.settling(), run.closed()),
         ("teardown", run.closed(), run.ended()),
     ];
-    let span = |(name, from, to): (&str, Option<Ms>, Option<Ms>)| Some((name.to_owned(), to?.since(from?).0));
-    spans.into_iter().filter_map(span).collect()
+    let mut timings = BTreeMap::new();
+    for (name, from, to) in spans {
+        if let Some(from) = from
+            && let Some(to) = to
+        {
+            timings.insert(name.to_owned(), to.since(from).0);
+        }
+    }
+    timings
 }
 
 fn describe_verification(tracked: &FaultTrack) -> String {

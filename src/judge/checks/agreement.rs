@@ -73,8 +73,9 @@ impl Check for Agreement {
         }
         self.store_reading(view, node, record, ledger);
         // The nodes have had their time to converge when the audit begins.
-        let is_audited = || view.run.auditing().is_some() && view.faults.why_left_down(&view.nodes, node).is_none();
-        if let Some(exemption) = divergence.filter(|_| !is_audited()) {
+        if let Some(exemption) = divergence
+            && !is_audited(view, node)
+        {
             // The other invariants only wait, but a block that is replaced meanwhile is never compared.
             let check = CheckId::Invariant(Invariant::HashChange);
             ledger.record(view, check, Some(node), Evaluation::Exempt(exemption));
@@ -97,35 +98,38 @@ impl Check for Agreement {
             Invariant::DoubleSign,
             Invariant::Coverage,
         ];
-        let network = &view.run.plan().network;
-        let is_alone = view.nodes.chain_nodes().iter().filter(|node| node.started()).count() < 2;
-        let list = |invariant| {
-            let check = CheckId::Invariant(invariant);
-            match invariant {
-                Invariant::DoubleSign if !network.commits_evidence => {
-                    Obligations::waived(check, "this chain has no evidence query")
-                }
-                Invariant::DoubleSign if network.has_external_validators() => {
-                    Obligations::waived(check, "the validators are external")
-                }
-                Invariant::Fork | Invariant::AppState if is_alone => {
-                    Obligations::waived(check, "the network has only one node")
-                }
-                _ => self.audit.obligations(view, &self.facts, invariant),
-            }
-        };
-        invariants.map(list).into()
+        invariants.map(|invariant| self.obligations_of(view, invariant)).into()
     }
 }
 
 impl Agreement {
+    fn obligations_of(&self, view: &View, invariant: Invariant) -> Obligations {
+        let check = CheckId::Invariant(invariant);
+        let network = &view.run.plan().network;
+        let is_alone = view.nodes.chain_nodes().iter().filter(|node| node.started()).count() < 2;
+        match invariant {
+            Invariant::DoubleSign if !network.commits_evidence => {
+                Obligations::waived(check, "this chain has no evidence query")
+            }
+            Invariant::DoubleSign if network.has_external_validators() => {
+                Obligations::waived(check, "the validators are external")
+            }
+            Invariant::Fork | Invariant::AppState if is_alone => {
+                Obligations::waived(check, "the network has only one node")
+            }
+            _ => self.audit.obligations(view, &self.facts, invariant),
+        }
+    }
+
     /// Whether the reports of `node` are still ignored after a declared failure.
     fn awaits_repair(&mut self, view: &View, node: NodeId) -> bool {
         let Some(since) = self.diverged.get(&node) else {
             return false;
         };
         let started = view.nodes[node].process().started_at();
-        if started < *since || view.nodes[node].polls().grew() <= started {
+        let was_restarted = started >= *since;
+        let has_progressed = view.nodes[node].polls().grew() > started;
+        if !was_restarted || !has_progressed {
             return true;
         }
         self.diverged.remove(&node);
@@ -179,6 +183,7 @@ impl Agreement {
                 }
             }
             Record::Reorg { height, .. } => {
+                // Drop the readings of the abandoned branch, which begins at `height`.
                 self.pending_headers.entry(node).or_default().split_off(height);
                 self.pending_states.entry(node).or_default().split_off(height);
             }
@@ -271,30 +276,35 @@ impl Agreement {
     pub(crate) fn coverage(&self, view: &View) -> Coverage {
         // Headers are fetched with a delay, so an aborted run does not miss those of its last two seconds.
         let end = view.run.closed().unwrap_or(view.run.now()).since(Ms::secs(2));
-        let reached = view
-            .settle
-            .goal()
-            .or(view.run.ready().map(|_| view.chain.quorum_height_at(end)))
-            .unwrap_or(0);
-        let goal = reached.min(
-            view.chain
-                .final_height(view.nodes.limit_to_finalized(view.chain.quorum_height())),
-        );
-        let blocks = &self.facts.blocks;
-        let holes = match first_height(view) {
-            first if first <= goal => {
-                let uncompared = goal - first + 1 - blocks.count_compared(first..=goal);
-                uncompared.saturating_sub(self.audit.skipped.count(first, goal))
-            }
-            _ => 0,
+        let reached = match view.settle.goal() {
+            Some(goal) => goal,
+            None if view.run.ready().is_some() => view.chain.quorum_height_at(end),
+            None => 0,
         };
-        let compared = blocks.count_compared(..=view.settle.goal().map_or(u64::MAX, |_| goal));
+        let finalized = view.nodes.limit_to_finalized(view.chain.quorum_height());
+        let goal = reached.min(view.chain.final_height(finalized));
+        let first = first_height(view);
+        let blocks = &self.facts.blocks;
+        let mut holes = 0;
+        if first <= goal {
+            let uncompared = goal - first + 1 - blocks.count_compared(first..=goal);
+            // A height without a block has nothing to compare.
+            holes = uncompared.saturating_sub(self.audit.skipped.count(first, goal));
+        }
+        // If the steps have ended, the blocks that follow them do not count.
+        let last = if view.settle.goal().is_some() { goal } else { u64::MAX };
+        let compared = blocks.count_compared(..=last);
         Coverage {
             compared,
             total: compared.saturating_add(holes),
             app_states: self.facts.states.count_compared(..),
         }
     }
+}
+
+/// Whether the audit has begun, and covers `node`.
+fn is_audited(view: &View, node: NodeId) -> bool {
+    view.run.auditing().is_some() && view.faults.why_left_down(&view.nodes, node).is_none()
 }
 
 /// Returns the node whose report `record` holds, if any.
@@ -310,15 +320,18 @@ fn find_reporter(view: &View, record: &Record) -> Option<NodeId> {
 
 /// If `record` is the first evidence against a validator, reports it unless a step accounts for it.
 fn check_double_sign(view: &View, record: &Record, ledger: &mut Ledger) {
-    let (Some(Change::DoubleSign(signer, evidence)), Record::DoubleSign { signed_height, .. }) = (&view.change, record)
-    else {
+    let Some(Change::DoubleSign(signer, evidence)) = &view.change else {
+        return;
+    };
+    let Record::DoubleSign { signed_height, .. } = record else {
         return;
     };
     let check = CheckId::Invariant(Invariant::DoubleSign);
     // An unknown key may belong to any node.
     for suspect in view.nodes.ids_where(|node| signer.is_none_or(|signer| signer == node)) {
         if let Some(exemption) = view.exemptions().of_double_sign(suspect) {
-            return ledger.record(view, check, Some(suspect), Evaluation::Exempt(exemption));
+            ledger.record(view, check, Some(suspect), Evaluation::Exempt(exemption));
+            return;
         }
     }
     let expected = "no double sign, as no step duplicates the validator's key or resets its signing state";
@@ -329,9 +342,11 @@ fn check_double_sign(view: &View, record: &Record, ledger: &mut Ledger) {
 /// Removes and returns the lowest of the pending reports of `node`, if its block is final on that node.
 fn pop_final<T>(view: &View, node: NodeId, pending: &mut BTreeMap<NodeId, BTreeMap<u64, T>>) -> Option<(u64, T)> {
     let reports = pending.get_mut(&node)?;
-    if view.chain.is_final(&view.nodes, node, *reports.first_key_value()?.0) {
+    let (&lowest, _) = reports.first_key_value()?;
+    if view.chain.is_final(&view.nodes, node, lowest) {
         return reports.pop_first();
     }
+    // Finality may stall for good. Keep the reports that will become final first.
     while reports.len() > MAX_PENDING {
         reports.pop_last();
     }

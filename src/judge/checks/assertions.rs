@@ -8,7 +8,7 @@ use trialnet_model::record::assertions::{FAILED, INVALID, OUTDATED_SDK, PATTERNS
 
 use crate::check::{Check, CheckId};
 use crate::findings::DraftFinding;
-use crate::ledger::{Evaluation, Ledger};
+use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 use crate::view::nodes::NodeId;
@@ -31,7 +31,10 @@ impl Check for Assertions {
         else {
             return;
         };
-        let Some(node_id) = view.nodes.id_of(node).filter(|_| PATTERNS.contains(&pattern.as_str())) else {
+        if !PATTERNS.contains(&pattern.as_str()) {
+            return;
+        }
+        let Some(node_id) = view.nodes.id_of(node) else {
             return;
         };
         self.reporters.insert(node_id);
@@ -63,36 +66,35 @@ impl Check for Assertions {
         if !view.run.plan().invariants.assertions {
             return Vec::new();
         }
-        let unchecked = |node: Option<NodeId>, observed: &str| {
-            let expected = "the assertions of the nodes and services";
-            Obligation::unchecked(
-                DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(node),
-            )
-        };
-        let obligations = match view.logs.reads().get(&None) {
-            None => vec![(None, unchecked(None, "the logs were not read to their end"))],
-            Some(_) if self.reporters.is_empty() => {
-                vec![(
-                    None,
-                    unchecked(
-                        None,
-                        "no process wrote an evaluated assertion to ANTITHESIS_SDK_LOCAL_OUTPUT",
-                    ),
-                )]
-            }
-            Some(gaps) => {
-                let obligation =
-                    |node_id: NodeId| match gaps.get(view.nodes[node_id].name()).or(self.invalid.get(&node_id)) {
-                        Some(reason) => unchecked(Some(node_id), reason),
-                        None if self.reporters.contains(&node_id) => Obligation::Evaluated,
-                        None => Obligation::waived("none were reported"),
-                    };
-                view.nodes
-                    .iter()
-                    .map(|node| (Some(node.id()), obligation(node.id())))
-                    .collect()
-            }
-        };
-        vec![Obligations::new(ASSERTIONS, obligations)]
+        vec![Obligations::new(ASSERTIONS, self.list_obligations(view))]
     }
+}
+
+impl Assertions {
+    fn list_obligations(&self, view: &View) -> Vec<(Subject, Obligation)> {
+        // The read without a step is the last one, at the end of the run.
+        let Some(gaps) = view.logs.reads().get(&None) else {
+            return vec![(None, unchecked(view, None, "the logs were not read to their end"))];
+        };
+        if self.reporters.is_empty() {
+            let reason = "no process wrote an evaluated assertion to ANTITHESIS_SDK_LOCAL_OUTPUT";
+            return vec![(None, unchecked(view, None, reason))];
+        }
+        let mut list = Vec::new();
+        for node in view.nodes.iter() {
+            // A failed assertion may be in the part of the log that could not be read.
+            let obligation = match gaps.get(node.name()).or(self.invalid.get(&node.id())) {
+                Some(reason) => unchecked(view, Some(node.id()), reason),
+                None if self.reporters.contains(&node.id()) => Obligation::Evaluated,
+                None => Obligation::waived("none were reported"),
+            };
+            list.push((Some(node.id()), obligation));
+        }
+        list
+    }
+}
+
+fn unchecked(view: &View, node: Option<NodeId>, reason: &str) -> Obligation {
+    let draft = DraftFinding::not_evaluated(view, "the assertions of the nodes and services", reason);
+    Obligation::unchecked(draft.on_node(node))
 }

@@ -23,8 +23,10 @@ use crate::view::nodes::NodeId;
 const COMMITS: CheckId = CheckId::Mandatory("commits");
 /// The least number of final blocks that must lack a transaction before it is overdue.
 const MIN_BLOCKS: u64 = 10;
-/// The least number of blocks, and the least time, over which a chain must be busy to count as overloaded.
-const BUSY_WINDOW: (u64, Ms) = (5, Ms::secs(3));
+/// The least number of blocks over which a chain must be busy to count as overloaded.
+const MIN_BUSY_BLOCKS: u64 = 5;
+/// The least time that those blocks must take.
+const MIN_BUSY_TIME: Ms = Ms::secs(3);
 
 /// Whether the chain owes a commit of a transaction that is in no final block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +91,7 @@ impl Commits {
             return Debt::Fault;
         }
         if view.lowest_final_height() < due_height {
+            // Waiting is worthwhile only if the missing blocks are certain to come.
             let liveness = view.quorum.liveness();
             let must_finalize = liveness.finalizing_since.is_some() || !plan.network.reports_finalized();
             let must_grow = liveness.live_since.is_some() && !view.run.is_disabled(Invariant::MaxStall);
@@ -121,17 +124,17 @@ impl Commits {
         let Some(&last_commit) = commits.by_height.keys().next_back() else {
             return false;
         };
-        let (blocks, time) = BUSY_WINDOW;
-        let shortest = blocks.max(time.0 / view.run.plan().network.block_time.0.max(1));
+        let shortest = MIN_BUSY_BLOCKS.max(MIN_BUSY_TIME.0 / view.run.plan().network.block_time.0.max(1));
         let load_end = self.load_heights.get(&load.id).copied().unwrap_or(0);
+        // Commits that long after the end of the load show a backlog.
         if last_commit > load_end.max(tx.height).saturating_add(shortest) {
             return true;
         }
         // A sample needs more blocks to show the same rate.
         let length = shortest.max(commits.spacing.saturating_mul(4));
-        let before = (tx.height.saturating_sub(length).max(track.start_height()), tx.height);
+        let start = tx.height.saturating_sub(length).max(track.start_height());
         let end = last_commit.clamp(tx.height.saturating_add(shortest), tx.height.saturating_add(length));
-        for (from, to) in [before, (tx.height, end)] {
+        for (from, to) in [(start, tx.height), (tx.height, end)] {
             if from < to && commits.count(from + 1..=to).saturating_mul(2) >= to - from {
                 return true;
             }
@@ -215,13 +218,15 @@ fn overlaps_wait(view: &View, tracked: &FaultTrack, tx: &UncommittedTx, due_heig
     let Some(planned) = tracked.planned() else {
         return false;
     };
+    // A fault is over when its targets have recovered, or should have.
     let expired = tracked.revert_verified().map(|at| at + tracked.recovery_timeout());
     if tracked.recovered().or(expired).is_some_and(|end| end <= tx.accepted) {
         return false;
     }
     let plan = view.run.plan();
-    planned <= tx.accepted + plan.invariants.max_stall.min(plan.timeouts.settle)
-        || tracked.commits().is_none_or(|commits| commits.base <= due_height)
+    let began_in_wait = planned <= tx.accepted + plan.invariants.max_stall.min(plan.timeouts.settle);
+    let began_before_due_block = tracked.commits().is_none_or(|commits| commits.base <= due_height);
+    began_in_wait || began_before_due_block
 }
 
 /// Says how many of the transactions of `step` were not committed.
@@ -230,8 +235,11 @@ fn describe_share(view: &View, step: &Step, id: &str, txs: &[&UncommittedTx]) ->
         return format!("transaction \"{id}\" was not committed");
     }
     let track = &view.steps[step.index];
-    let is_follow_up = |tx: &UncommittedTx| track.ended().is_some_and(|ended| tx.accepted > ended);
-    let lost = txs.iter().filter(|tx| !is_follow_up(tx)).count();
+    // The transactions that trialnet sends after the end of a load are not a part of its share.
+    let lost = txs
+        .iter()
+        .filter(|tx| track.ended().is_none_or(|ended| tx.accepted <= ended))
+        .count();
     if lost == 0 {
         return format!(
             "{} of the transactions that followed \"{id}\" were not committed",
@@ -267,5 +275,5 @@ fn undecided_draft(view: &View, step: &Step, lost: &str, first: &UncommittedTx) 
     let cause = first.error.as_deref().unwrap_or("the run ended before that was due");
     let expected = "an answer whether each accepted transaction is committed";
     let observed = format!("as far as is known, {lost}: {cause}");
-    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).in_step(step.index)
+    DraftFinding::not_evaluated(view, expected, observed).in_step(step.index)
 }

@@ -10,12 +10,11 @@ use crate::check::{Check, CheckId};
 use crate::checks::agreement::Agreement;
 use crate::declared_failures::{DeclaredFailure, is_within};
 use crate::expect::StepOutcome;
-use crate::findings::{DraftFinding, FindingEntry, Symptom};
+use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations};
 use crate::text::join_list;
 use crate::view::View;
-use crate::view::nodes::NodeId;
 use crate::view::settle::Settling;
 
 /// The outcomes of the steps with `fails_with`, by step index. A step that has failed in another way has none.
@@ -36,15 +35,20 @@ impl Check for Declarations {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        let declaring = (view.run.plan().steps.iter()).filter(|step| step.fails_with.is_some());
-        let ended = declaring.filter(|step| view.steps[step.index].ended().is_some());
-        let obligation = |step: usize| match self.0.get(&step) {
-            Some(_) => Obligation::Evaluated,
-            None => Obligation::Unchecked(None),
-        };
-        ended
-            .map(|step| Obligations::new(check_of(step.index), vec![(None, obligation(step.index))]))
-            .collect()
+        let mut all = Vec::new();
+        for step in &view.run.plan().steps {
+            if step.fails_with.is_none() || view.steps[step.index].ended().is_none() {
+                continue;
+            }
+            // A step without an outcome has failed in another way, which has its own finding.
+            let obligation = if self.0.contains_key(&step.index) {
+                Obligation::Evaluated
+            } else {
+                Obligation::Unchecked(None)
+            };
+            all.push(Obligations::new(check_of(step.index), vec![(None, obligation)]));
+        }
+        all
     }
 }
 
@@ -62,17 +66,26 @@ impl Declarations {
         else {
             return;
         };
-        let declared = view.run.plan().steps.get(step).and_then(|step| step.fails_with);
-        let Some((code, began)) = declared.and_then(|code| Some((code, view.steps[step].began()?))) else {
+        let Some(code) = view.run.plan().steps.get(step).and_then(|step| step.fails_with) else {
             return;
         };
-        let is_in_step = |entry: &&FindingEntry| entry.draft.detected >= began && is_within(view, step, &entry.draft);
+        let Some(began) = view.steps[step].began() else {
+            return;
+        };
+        // Conflicts between nodes are not stored in the ledger.
         let conflicts = agreement.facts.findings(view);
-        let all = ledger.findings().entries().chain(&conflicts);
-        let matching = all.filter(is_in_step).filter(|entry| entry.draft.code == code);
-        let (found, excused): (Vec<_>, Vec<_>) = matching.partition(|entry| entry.class() < Class::Infrastructure);
-        let is_excused = !excused.is_empty();
-        let found: Vec<DraftFinding> = found.into_iter().map(|entry| entry.draft.clone()).collect();
+        let mut found = Vec::new();
+        let mut is_excused = false;
+        for entry in ledger.findings().entries().chain(&conflicts) {
+            if entry.draft.code != code || entry.draft.detected < began || !is_within(view, step, &entry.draft) {
+                continue;
+            }
+            if entry.class() < Class::Infrastructure {
+                found.push(entry.draft.clone());
+            } else {
+                is_excused = true;
+            }
+        }
 
         if let Some(first) = found.first() {
             let failure = DeclaredFailure::new(view, code, &found);
@@ -80,18 +93,20 @@ impl Declarations {
                 agreement.await_repair(view, &failure);
             }
             ledger.declare(view, step, began, failure);
+            // Any finding of the step that is left after the declaration is a second, undeclared failure.
             if !has_finding(ledger, step) {
                 ledger.record(view, check_of(step), None, Evaluation::Fine);
-                let nodes = view.nodes.names(found.iter().flat_map(|draft| &draft.node));
-                let place = if nodes.is_empty() {
-                    "the network".to_owned()
-                } else {
-                    join_list(nodes)
-                };
-                let observed = format!("{code} on {place}, as declared: {}", first.observed);
+                let observed = format!(
+                    "{code} on {}, as declared: {}",
+                    describe_place(view, &found),
+                    first.observed
+                );
                 self.0.insert(step, StepOutcome::Met(observed));
             }
-        } else if !is_excused && !has_finding(ledger, step) && view.steps[step].failed().is_none() {
+        } else if is_excused {
+            let observed = format!("{code} occurred, but the chain may not have caused it");
+            self.0.insert(step, StepOutcome::Inconclusive(observed));
+        } else if !has_finding(ledger, step) && view.steps[step].failed().is_none() {
             let observed = "the step ended without that finding";
             let named = view.run.plan().steps[step].action.named_nodes();
             let place = named.map_or_default(|nodes| format!(" on {}", join_list(nodes.into_iter().cloned())));
@@ -99,11 +114,17 @@ impl Declarations {
             let draft = DraftFinding::new(FindingCode::ExpectFailure, began, expected, observed);
             ledger.report(view, check_of(step), draft.in_step(step));
             self.0.insert(step, StepOutcome::Failed(observed.to_owned()));
-        } else if is_excused {
-            let observed = format!("{code} occurred, but the chain may not have caused it");
-            self.0.insert(step, StepOutcome::Inconclusive(observed));
         }
     }
+}
+
+/// Lists the nodes that `findings` name, or else the network.
+fn describe_place(view: &View, findings: &[DraftFinding]) -> String {
+    let nodes = view.nodes.names(findings.iter().flat_map(|draft| &draft.node));
+    if nodes.is_empty() {
+        return "the network".to_owned();
+    }
+    join_list(nodes)
 }
 
 /// Whether `step` has a finding that is not declared.
@@ -115,11 +136,12 @@ fn has_finding(ledger: &Ledger, step: usize) -> bool {
 /// `recovery` does not wait for a node that has crashed or that a failed upgrade has left down.
 fn find_unrepaired(view: &View, ledger: &Ledger) -> Vec<DraftFinding> {
     let settling = view.recovery().settling().unwrap_or_default();
-    let is_reported = |node: NodeId| ledger.findings().entries().any(|entry| entry.draft.node == Some(node));
     let mut drafts = Vec::new();
     for (step, failure) in ledger.declared_failures() {
         for &node in &failure.nodes {
-            if failure.awaits_repair(view, node) && settling.get(&node) != Some(&Settling::Done) && !is_reported(node) {
+            let is_repaired = !failure.awaits_repair(view, node) || settling.get(&node) == Some(&Settling::Done);
+            let is_reported = ledger.findings().drafts().any(|draft| draft.node == Some(node));
+            if !is_repaired && !is_reported {
                 let expected = format!(
                     "later steps repair the node after {} in step {}",
                     failure.code,

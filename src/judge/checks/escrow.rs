@@ -25,12 +25,14 @@ impl Check for Escrow {
             return;
         };
         self.0.insert(counterparty.clone(), channels.clone());
-        for escrow in channels.iter().flatten() {
+        let Ok(channels) = channels else { return };
+        for escrow in channels {
+            let mismatch = escrow.find_mismatch(view.run.plan());
             if let Some(EscrowedToken {
                 denom,
                 escrowed,
                 minted,
-            }) = escrow.find_mismatch(view.run.plan())
+            }) = &mismatch
             {
                 let expected = format!("the escrow of {} equals its vouchers on {counterparty}", escrow.channel);
                 let observed = format!("{escrowed}{denom} escrowed, but {minted} minted");
@@ -55,7 +57,7 @@ impl Check for Escrow {
                     observed,
                 );
                 ledger.report(view, ESCROW, draft.after_timeout(timeout));
-            } else if escrow.find_mismatch(view.run.plan()).is_none() {
+            } else if mismatch.is_none() {
                 ledger.record(view, ESCROW, None, Evaluation::Fine);
             }
         }
@@ -67,22 +69,24 @@ impl Check for Escrow {
             return vec![Obligations::inapplicable(ESCROW, "the network has no IBC connection")];
         }
         let obligations = counterparties.iter().map(|name| (None, self.obligation_of(view, name)));
-        let mut totals = Vec::new();
-        for escrow in self.0.values().flatten().flatten() {
-            let tokens: Vec<_> = escrow
-                .tokens
-                .iter()
-                .map(|token| format!("{}{}", token.escrowed, token.denom))
-                .collect();
-            let tokens = if tokens.is_empty() {
-                "nothing".to_owned()
-            } else {
-                tokens.join(", ")
-            };
-            totals.push(format!("{tokens} on {}", escrow.channel));
-        }
+        // A counterparty whose channels could not be read has no totals.
+        let channels = self.0.values().filter_map(|read| read.as_ref().ok()).flatten();
+        let totals: Vec<String> = channels.map(describe_totals).collect();
         vec![Obligations::new(ESCROW, obligations.collect()).with_extent(totals.join("; "))]
     }
+}
+
+/// Describes what a channel holds: `10stake, 5token on channel-0`.
+fn describe_totals(escrow: &ChannelEscrow) -> String {
+    if escrow.tokens.is_empty() {
+        return format!("nothing on {}", escrow.channel);
+    }
+    let tokens: Vec<_> = escrow
+        .tokens
+        .iter()
+        .map(|token| format!("{}{}", token.escrowed, token.denom))
+        .collect();
+    format!("{} on {}", tokens.join(", "), escrow.channel)
 }
 
 impl Escrow {
@@ -100,11 +104,6 @@ impl Escrow {
             Some(Err(reason)) => reason,
         };
         let expected = format!("the escrowed amounts, and their vouchers on {counterparty}");
-        Obligation::unchecked(DraftFinding::new(
-            FindingCode::EvidenceNotEvaluated,
-            view.run.now(),
-            expected,
-            reason,
-        ))
+        Obligation::unchecked(DraftFinding::not_evaluated(view, expected, reason))
     }
 }

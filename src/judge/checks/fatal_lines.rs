@@ -14,7 +14,7 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Capability, Condition, Invariant, LogPattern, Ms, Window};
 
 use crate::check::{Check, CheckId};
-use crate::findings::{DraftFinding, FindingEntry, Symptom};
+use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::Ledger;
 use crate::obligations::Obligations;
 use crate::view::View;
@@ -42,27 +42,10 @@ impl Check for FatalLines {
             None => view.run.auditing().is_some() && !matches!(record, Record::Log { .. }),
             Some(_) => matches!(record, Record::Phase(_) | Record::End),
         };
-        self.pending.retain(|node, lines| {
-            // After its repair, a declared failure no longer accounts for the lines that it has caused.
-            let mut declared = ledger.declared_failures().iter();
-            let failed = declared.find(|(_, failure)| failure.awaits_repair(view, *node));
-            let failed_since = failed.and_then(|(step, _)| view.steps[*step].began());
-            let is_due = |(at, _): &mut (Ms, String)| {
-                is_over
-                    || view.nodes[*node].polls().grew() > *at + MAX_GAP
-                    || failed_since.is_some_and(|since| since <= *at)
-            };
-            let due: Vec<_> = lines.extract_if(.., is_due).collect();
-            // A long line is recorded once per pattern, and only some of the excerpts show that it reports a halt.
-            let halts = due
-                .iter()
-                .filter(|(_, line)| view.upgrade_halts().is_planned_halt(line));
-            let halts: BTreeSet<_> = halts.map(|(at, _)| at).collect();
-            for (at, line) in due.iter().filter(|(at, _)| !halts.contains(at)) {
-                judge_line(view, *node, *at, line, ledger);
-            }
-            !lines.is_empty()
-        });
+        for (node, lines) in &mut self.pending {
+            judge_due_lines(view, *node, lines, is_over, ledger);
+        }
+        self.pending.retain(|_, lines| !lines.is_empty());
     }
 
     fn judges_teardown(&self) -> bool {
@@ -80,11 +63,10 @@ impl FatalLines {
         let (Record::Node { node, .. } | Record::Log { node, .. }) = record else {
             return;
         };
-        let is_of_chain =
-            |node_id: &NodeId| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_started_by_fault();
-        let Some(node_id) = view.nodes.id_of(node).filter(is_of_chain) else {
+        let Some(node_id) = view.nodes.id_of(node) else { return };
+        if view.nodes.is_service(node_id) || view.nodes[node_id].is_started_by_fault() {
             return;
-        };
+        }
         match record {
             Record::Node {
                 event: NodeEvent::Started { component, .. },
@@ -96,6 +78,7 @@ impl FatalLines {
                 pattern, line, written, ..
             } if !assertions::PATTERNS.contains(&pattern.as_str()) && !is_recovered_panic(pattern, line) => {
                 let at = written.unwrap_or(view.run.now());
+                // The record exists only because a step searches for this text, which need not be an error.
                 let is_search = log_expectations(view, node_id).any(|(_, own, _)| own.to_string() == *pattern);
                 let is_accounted_for = is_search
                     || self.is_caused_by_trialnet(view, node_id, at)
@@ -123,22 +106,57 @@ impl FatalLines {
             // An aborted run removes its network in no particular order, and with faults in place.
             return has_several || view.run.auditing().is_none() || view.run.is_disabled(Invariant::CleanShutdown);
         }
-        let applies = |tracked: &FaultTrack| {
-            let impact = tracked.impact();
-            // After a forced deletion, or in a Deployment, the old process may still hold a lock on the data.
-            let has_known_spec = || view.run.plan().node_has(view.nodes[node].name(), Capability::KnownSpec);
-            let may_hold_lock = impact.removes_pods() && (!impact.is_one_shot() || !has_known_spec());
-            let is_dependency = has_several
-                || may_hold_lock
-                || impact.blocks_writes()
-                || impact.acts_on_kube_nodes()
-                || impact.misbehaves();
-            // A fault that explains a node which it does not target acts on a service that the node requires.
-            let is_cause = !tracked.targets().contains(&node) || impact.explains_exit() && is_dependency;
+        view.faults.iter().any(|tracked| {
             let has_just_ended = tracked.revert_verified().is_some_and(|ended| at <= ended + MAX_GAP);
-            is_cause && tracked.explains(node, at) && (tracked.is_declared() || has_just_ended)
-        };
-        view.faults.iter().any(applies)
+            let is_current = tracked.is_declared() || has_just_ended;
+            is_current && tracked.explains(node, at) && removes_dependency(view, tracked, node, has_several)
+        })
+    }
+}
+
+/// Whether a fault that applies to `node` takes away something that one of its processes needs. `has_several` says
+/// whether the node has several components, which need each other.
+fn removes_dependency(view: &View, tracked: &FaultTrack, node: NodeId, has_several: bool) -> bool {
+    // A fault that applies to a node which it does not target acts on a service that the node requires.
+    if !tracked.targets().contains(&node) {
+        return true;
+    }
+    let impact = tracked.impact();
+    if !impact.explains_exit() {
+        return false;
+    }
+    // After a forced deletion, or in a Deployment, the old process may still hold a lock on the data.
+    let has_known_spec = view.run.plan().node_has(view.nodes[node].name(), Capability::KnownSpec);
+    let may_hold_lock = impact.removes_pods() && (!impact.is_one_shot() || !has_known_spec);
+    has_several || may_hold_lock || impact.blocks_writes() || impact.acts_on_kube_nodes() || impact.misbehaves()
+}
+
+/// Removes from the pending `lines` of `node` those that need wait no longer, and judges them. Once the wait `is_over`,
+/// that is all of them.
+fn judge_due_lines(view: &View, node: NodeId, lines: &mut Vec<(Ms, String)>, is_over: bool, ledger: &mut Ledger) {
+    // After its repair, a declared failure no longer accounts for the lines that it has caused.
+    let failed = ledger
+        .declared_failures()
+        .iter()
+        .find(|(_, failure)| failure.awaits_repair(view, node));
+    let failed_since = failed.and_then(|(step, _)| view.steps[*step].began());
+    let due: Vec<_> = lines
+        .extract_if(.., |(at, _)| {
+            let has_progressed = view.nodes[node].polls().grew() > *at + MAX_GAP;
+            is_over || has_progressed || failed_since.is_some_and(|since| since <= *at)
+        })
+        .collect();
+    // A long line is recorded once per pattern, and only some of the excerpts show that it reports a halt.
+    let mut halt_times = BTreeSet::new();
+    for (at, line) in &due {
+        if view.upgrade_halts().is_planned_halt(line) {
+            halt_times.insert(at);
+        }
+    }
+    for (at, line) in &due {
+        if !halt_times.contains(at) {
+            judge_line(view, node, *at, line, ledger);
+        }
     }
 }
 
@@ -158,27 +176,40 @@ fn log_expectations(view: &View, node: NodeId) -> impl Iterator<Item = (usize, &
 /// Whether an `expect.log` step asks for a `line` of `node` that matched `pattern` at the time `at`: the line can
 /// meet that step, or the step names this very fatal error.
 fn is_expected(view: &View, node: NodeId, at: Ms, pattern: &str, line: &str) -> bool {
-    let can_meet = |step: usize| {
-        let has_begun = |earlier: usize| view.steps[earlier].began().is_some_and(|began| began <= at);
-        let last_action = (0..step).rfind(|earlier| !view.run.is_expect(*earlier));
-        last_action.is_none_or(has_begun) && view.steps[step].ended().is_none_or(|ended| at <= ended)
-    };
-    let mut expectations = log_expectations(view, node).filter(|(.., window)| *window != Window::Never);
-    expectations.any(|(step, own, _)| match own {
-        _ if own.to_string() == pattern => can_meet(step),
-        LogPattern::Contains(text) => line.contains(text) && (can_meet(step) || text.contains(pattern)),
-        LogPattern::Matches(_) => false,
-    })
+    for (step, own, window) in log_expectations(view, node) {
+        if window == Window::Never {
+            continue;
+        }
+        let asks_for_line = match own {
+            _ if own.to_string() == pattern => can_meet(view, step, at),
+            LogPattern::Contains(text) => line.contains(text) && (can_meet(view, step, at) || text.contains(pattern)),
+            LogPattern::Matches(_) => false,
+        };
+        if asks_for_line {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether a line from the time `at` can meet the `expect.log` of `step`, which searches from the beginning of the last
+/// action before it.
+fn can_meet(view: &View, step: usize, at: Ms) -> bool {
+    let last_action = (0..step).rfind(|earlier| !view.run.is_expect(*earlier));
+    let has_begun = last_action.is_none_or(|action| view.steps[action].began().is_some_and(|began| began <= at));
+    has_begun && view.steps[step].ended().is_none_or(|ended| at <= ended)
 }
 
 /// Reports a fatal line of `node_id`, unless another finding covers it.
 fn judge_line(view: &View, node_id: NodeId, at: Ms, line: &str, ledger: &mut Ledger) {
-    let covers = |entry: &FindingEntry| {
-        entry.class() < Class::Infrastructure && entry.draft.node.is_none_or(|node| node == node_id)
-    };
     // The finding of a network that never became ready quotes the line.
-    let is_covered =
-        view.run.ready().is_none() || view.nodes[node_id].has_infra_error() || ledger.findings().entries().any(covers);
+    if view.run.ready().is_none() || view.nodes[node_id].has_infra_error() {
+        return;
+    }
+    let is_covered = ledger
+        .findings()
+        .entries()
+        .any(|entry| entry.class() < Class::Infrastructure && entry.draft.node.is_none_or(|node| node == node_id));
     if is_covered {
         return;
     }

@@ -33,22 +33,27 @@ impl Check for Faults {
             return;
         };
         let fault = format!("{} \"{id}\"", tracked.fault().keyword());
-        let mut node = tracked
-            .targets()
-            .first()
-            .copied()
-            .filter(|_| tracked.targets().len() == 1);
+        // The finding names a node only if it is clear which.
+        let mut node = match tracked.targets()[..] {
+            [only] => Some(only),
+            _ => None,
+        };
         let (code, expected) = match state {
             FaultState::Verified => {
                 let evaluation = check_targets_run(view, tracked).map_or(Evaluation::Fine, Evaluation::from);
-                return ledger.record(view, CheckId::FAULTS, None, evaluation);
+                ledger.record(view, CheckId::FAULTS, None, evaluation);
+                return;
             }
-            FaultState::RevertVerified => return ledger.record(view, CheckId::FAULTS, None, Evaluation::Fine),
+            FaultState::RevertVerified => {
+                ledger.record(view, CheckId::FAULTS, None, Evaluation::Fine);
+                return;
+            }
             FaultState::NoEffect => (
                 FindingCode::Infra(InfraCode::FaultNoEffect),
                 format!("a probe confirms the effect of {fault} until its revert"),
             ),
             FaultState::ExceededScope => {
+                // In this state, the record's targets are the nodes that the fault has affected by mistake.
                 node = view.nodes.ids_of(targets).first().copied().or(node);
                 (
                     FindingCode::Infra(InfraCode::FaultExceededScope),
@@ -56,15 +61,11 @@ impl Check for Faults {
                 )
             }
             FaultState::RevertFailed => {
-                if let Some(node_id) = view
-                    .nodes
-                    .find_hung_at_start(tracked.targets(), tracked.planned().unwrap_or(view.run.now()))
-                {
-                    ledger.report(
-                        view,
-                        CheckId::RECOVERY,
-                        hung_at_start_draft(view, node_id, tracked.restart_wait_began()),
-                    );
+                // A node that runs but does not respond is a failure of the chain, not of the revert.
+                let planned = tracked.planned().unwrap_or(view.run.now());
+                if let Some(hung) = view.nodes.find_hung_at_start(tracked.targets(), planned) {
+                    let draft = hung_at_start_draft(view, hung, tracked.restart_wait_began());
+                    ledger.report(view, CheckId::RECOVERY, draft);
                     return;
                 }
                 // A target that was restarted and then exited already has a finding.
@@ -80,21 +81,21 @@ impl Check for Faults {
             }
             _ => return,
         };
-        if tracked
-            .step()
-            .is_some_and(|step| ledger.findings().has_for_step(code, step))
+        // The failure of the fault's step may have been recorded first.
+        if let Some(step) = tracked.step()
+            && ledger.findings().has_for_step(code, step)
         {
             return;
         }
-        let height = node.map_or(view.chain.quorum_height(), |node_id| {
-            view.nodes[node_id].polls().max_height()
-        });
-        let draft = DraftFinding::new(code, view.run.now(), expected, detail).in_step(tracked.step());
-        ledger.report(
-            view,
-            CheckId::FAULTS,
-            draft.on_node(node).at_height((height > 0).then_some(height)),
-        );
+        let height = match node {
+            Some(node) => view.nodes[node].polls().max_height(),
+            None => view.chain.quorum_height(),
+        };
+        let mut draft = DraftFinding::new(code, view.run.now(), expected, detail).in_step(tracked.step());
+        if height > 0 {
+            draft = draft.at_height(height);
+        }
+        ledger.report(view, CheckId::FAULTS, draft.on_node(node));
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
@@ -103,8 +104,8 @@ impl Check for Faults {
             .flat_map(|tracked| missing_probes(view, tracked))
             .chain(missing_chaos_evidence(view))
             .collect();
-        let has_begun = |tracked: &FaultTrack| tracked.planned().is_some();
-        if missing.is_empty() && !view.faults.iter().any(has_begun) {
+        let has_faults = view.faults.iter().any(|tracked| tracked.planned().is_some());
+        if missing.is_empty() && !has_faults {
             return Vec::new();
         }
         vec![Obligations::new(CheckId::FAULTS, whole_network(missing))]
@@ -118,29 +119,31 @@ fn check_targets_run(view: &View, tracked: &FaultTrack) -> Option<DraftFinding> 
     if !tracked.impact().needs_running_targets() || tracked.impact().upgrades() || tracked.repeat_of().is_some() {
         return None;
     }
-    let mut certain = view.quorum.safety().set.iter().map(|fault| &view.faults[*fault]);
-    certain.find_map(|other| {
-        let is_timed = other.step()? < step && matches!(other.fault().duration, FaultDuration::For(_));
+    // The faults that are certainly in effect.
+    for fault in &view.quorum.safety().set {
+        let other = &view.faults[*fault];
+        let is_earlier = other.step().is_some_and(|other_step| other_step < step);
+        let is_timed = matches!(other.fault().duration, FaultDuration::For(_));
         // Pausing a paused node extends the pause.
         let keeps_down = other.impact().stops_running() && !(other.impact().pauses() && tracked.impact().pauses());
-        if !is_timed || !keeps_down {
-            return None;
+        if !is_earlier || !is_timed || !keeps_down {
+            continue;
         }
-        let node = *tracked
-            .targets()
-            .iter()
-            .find(|node_id| other.targets().contains(node_id))?;
-        let expected = format!("\"{}\" acts on a running node", tracked.fault().id);
-        let observed = format!("the node was still down because of \"{}\"", other.fault().id);
-        let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.run.now(), expected, observed);
-        Some(draft.on_node(node).in_step(step))
-    })
+        if let Some(&node) = tracked.targets().iter().find(|node| other.targets().contains(node)) {
+            let expected = format!("\"{}\" acts on a running node", tracked.fault().id);
+            let observed = format!("the node was still down because of \"{}\"", other.fault().id);
+            let draft = DraftFinding::new(FindingCode::EvidenceFaultUnverified, view.run.now(), expected, observed);
+            return Some(draft.on_node(node).in_step(step));
+        }
+    }
+    None
 }
 
 fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
     let id = &tracked.fault().id;
     let mut missing = Vec::new();
-    if let (Some(planned), None) = (tracked.planned(), tracked.verified())
+    if let Some(planned) = tracked.planned()
+        && tracked.verified().is_none()
         && tracked.fault().duration != FaultDuration::Immediate
     {
         let expected = format!("a probe confirms the effect of \"{id}\"");
@@ -154,17 +157,20 @@ fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
     let has_step_ended = tracked.step().is_some_and(|step| view.steps[step].ended().is_some());
     if tracked.is_pending_repeat() && tracked.planned().is_none() && has_step_ended {
         let expected = format!("\"{id}\" starts at its scheduled time");
-        missing.push(DraftFinding::new(
-            FindingCode::EvidenceNotEvaluated,
-            view.run.now(),
+        missing.push(DraftFinding::not_evaluated(
+            view,
             expected,
             "the fault was never injected",
         ));
     }
-    let ended = tracked
-        .reverted()
-        .or(tracked.verified().filter(|_| !tracked.may_persist()));
-    if let (Some(reverted), None) = (ended, tracked.revert_verified()) {
+    let ended = match tracked.reverted() {
+        // A fault that must not outlast the run owes a revert from the moment that it is verified.
+        None if !tracked.may_persist() => tracked.verified(),
+        reverted => reverted,
+    };
+    if let Some(reverted) = ended
+        && tracked.revert_verified().is_none()
+    {
         let expected = format!("a probe confirms the revert of \"{id}\"");
         missing.push(DraftFinding::new(
             FindingCode::EvidenceRevertUnverified,
@@ -178,16 +184,15 @@ fn missing_probes(view: &View, tracked: &FaultTrack) -> Vec<DraftFinding> {
 
 /// Returns a finding if the chaos schedule has faults but none was verified.
 fn missing_chaos_evidence(view: &View) -> Option<DraftFinding> {
-    let scheduled = || view.faults.iter().filter(|tracked| tracked.step().is_none());
-    let all = scheduled().count();
-    if all == 0 || scheduled().any(|tracked| tracked.verified().is_some()) {
+    // The faults of the schedule are those without a step.
+    let scheduled: Vec<_> = view.faults.iter().filter(|tracked| tracked.step().is_none()).collect();
+    if scheduled.is_empty() || scheduled.iter().any(|tracked| tracked.verified().is_some()) {
         return None;
     }
-    let skipped = scheduled().filter(|tracked| tracked.skipped().is_some()).count();
-    let (expected, since) = (
-        "at least one verified chaos fault",
-        view.run.ready().unwrap_or(view.run.now()),
-    );
+    let all = scheduled.len();
+    let skipped = scheduled.iter().filter(|tracked| tracked.skipped().is_some()).count();
+    let since = view.run.ready().unwrap_or(view.run.now());
+    let expected = "at least one verified chaos fault";
     let observed = format!("none of the {all} scheduled faults was verified; {skipped} were skipped");
     let draft = DraftFinding::new(FindingCode::EvidenceNoFaultsInjected, since, expected, observed);
     Some(draft)

@@ -30,6 +30,7 @@ impl Check for FinalityStall {
         let Some(limit) = view.run.plan().invariants.max_finality_stall else {
             return;
         };
+        // Epochs follow the clock, so delayed links do not make them longer.
         let limit = match view.run.plan().network.epoch() {
             Some(_) => limit,
             None => limit + view.quorum.liveness().delay_allowance,
@@ -74,15 +75,16 @@ impl FinalityStall {
             .max(view.run.ready().unwrap_or(sample.sent))
             .max(view.chain.synced());
         let polls = view.nodes[node].polls();
-        // If no node finalizes, the finding names none.
-        let (subject, height, began) = match due_since.max(view.chain.finalized_grew()) {
-            began if view.busy_time(began, sample.sent) > limit => (None, view.chain.finalized_height(), began),
-            _ if polls.finalized() >= view.chain.finalized_height() => return Evaluation::Fine,
-            _ => {
-                let exempt_until = self.exempt_until.get(&node).copied().unwrap_or_default();
-                let began = due_since.max(polls.finalized_grew()).max(exempt_until);
-                (Some(node), polls.finalized(), began)
-            }
+        let network_began = due_since.max(view.chain.finalized_grew());
+        let (subject, height, began) = if view.busy_time(network_began, sample.sent) > limit {
+            // No node finalizes, so the finding names none.
+            (None, view.chain.finalized_height(), network_began)
+        } else if polls.finalized() >= view.chain.finalized_height() {
+            return Evaluation::Fine;
+        } else {
+            let exempt_until = self.exempt_until.get(&node).copied().unwrap_or_default();
+            let began = due_since.max(polls.finalized_grew()).max(exempt_until);
+            (Some(node), polls.finalized(), began)
         };
         let Some(from) = ledger.timeout_start(MAX_FINALITY_STALL, subject, began) else {
             return Evaluation::StillViolated;
@@ -92,9 +94,9 @@ impl FinalityStall {
             return Evaluation::Fine;
         }
         let height = height.unwrap_or(0);
-        let others = match subject.and(view.chain.finalized_height()) {
-            Some(highest) => format!("another node has finalized {highest}"),
-            None => view.nodes.describe_heights(),
+        let others = match view.chain.finalized_height() {
+            Some(highest) if subject.is_some() => format!("another node has finalized {highest}"),
+            _ => view.nodes.describe_heights(),
         };
         let expected = format!("the finalized height grows within {limit}");
         let observed = format!(

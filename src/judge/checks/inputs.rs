@@ -5,8 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::Load;
-use trialnet_model::codes::FindingCode;
 use trialnet_model::plan::inputs::{Difference, Generation, OperationKind};
 use trialnet_model::record::Record;
 use trialnet_model::record::input::InputEvent;
@@ -33,11 +31,12 @@ impl Check for Inputs {
         let Record::Input { node, event } = record else { return };
         match event {
             InputEvent::Result { kind, error: None } if is_transaction(view, kind) => {
-                let is_random = |load: &Load| load.generation == Some(Generation::Random);
-                let loads = view.run.plan().generated_loads().filter(|(_, load)| is_random(load));
-                let steps = loads.map(|(step, _)| step.index);
-                self.successful_loads
-                    .extend(steps.filter(|step| view.steps[*step].is_running()));
+                // The record does not name its load, so it counts for every random one that runs.
+                for (step, load) in view.run.plan().generated_loads() {
+                    if load.generation == Some(Generation::Random) && view.steps[step.index].is_running() {
+                        self.successful_loads.insert(step.index);
+                    }
+                }
                 ledger.record(view, INPUTS, None, Evaluation::Fine);
             }
             InputEvent::Replayed(id) => {
@@ -58,9 +57,6 @@ impl Check for Inputs {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        let missing = |expected: &str, observed: String| {
-            DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed)
-        };
         let mut list = Vec::new();
         for (step, load) in view.run.plan().generated_loads() {
             let (expected, problem) = match load.generation {
@@ -71,25 +67,27 @@ impl Check for Inputs {
                 Some(error) => format!("{problem}; the last error is from {error}"),
                 None => problem.to_owned(),
             };
-            let obligation = match self.successful_loads.contains(&step.index) {
-                true => Obligation::Evaluated,
-                false => Obligation::unchecked(missing(expected, observed).in_step(step.index)),
+            let obligation = if self.successful_loads.contains(&step.index) {
+                Obligation::Evaluated
+            } else {
+                Obligation::unchecked(DraftFinding::not_evaluated(view, expected, observed).in_step(step.index))
             };
             list.push((None, obligation));
         }
         let differing = view.run.plan().network.differing_nodes(Difference::Reads);
         for node in differing.filter_map(|node| view.nodes.id_of(&node.name)) {
-            let obligation = match self.read_nodes.contains(&node) {
-                true => Obligation::Evaluated,
-                false => {
-                    let draft = missing("the node answers generated reads", "it answered none".to_owned());
-                    Obligation::unchecked(draft.on_node(node))
-                }
+            let obligation = if self.read_nodes.contains(&node) {
+                Obligation::Evaluated
+            } else {
+                let draft = DraftFinding::not_evaluated(view, "the node answers generated reads", "it answered none");
+                Obligation::unchecked(draft.on_node(node))
             };
             list.push((Some(node), obligation));
         }
-        let has_inputs = !list.is_empty();
-        has_inputs.then(|| Obligations::new(INPUTS, list)).into_iter().collect()
+        if list.is_empty() {
+            return Vec::new();
+        }
+        vec![Obligations::new(INPUTS, list)]
     }
 }
 

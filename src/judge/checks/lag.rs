@@ -54,12 +54,13 @@ impl NodeLag {
     fn evaluate(&mut self, view: &View, node: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
         let max = view.run.plan().invariants.max_lag;
         let behind = self.measure(view, sample);
+        // Every early return below ends the streak.
         let streak = self.streak.take();
-        let is_starting = behind > max && view.run.ready().is_none_or(|ready| sample.sent < ready);
-        let exemption = view
-            .exemptions()
-            .of_lag(node)
-            .or(is_starting.then_some(Exemption::LateStart));
+        let mut exemption = view.exemptions().of_lag(node);
+        let is_starting = view.run.ready().is_none_or(|ready| sample.sent < ready);
+        if exemption.is_none() && behind > max && is_starting {
+            exemption = Some(Exemption::LateStart);
+        }
         if behind <= max || exemption.is_some() {
             self.last_in_range = (sample.sent, sample.height);
             return exemption.map_or(Evaluation::Fine, Evaluation::Exempt);
@@ -70,8 +71,11 @@ impl NodeLag {
             return Evaluation::Exempt(exemption);
         }
 
-        let streak = streak.filter(|(_, since)| view.nodes[node].polls().gap() <= Some(*since));
-        let (polls, since) = streak.map_or((1, sample.sent), |(polls, since)| (polls + 1, since));
+        let (polls, since) = match streak {
+            // A gap in the polls ends the streak too.
+            Some((polls, since)) if view.nodes[node].polls().gap() <= Some(since) => (polls + 1, since),
+            _ => (1, sample.sent),
+        };
         self.streak = Some((polls, since));
         if polls < LAG_SAMPLES {
             return Evaluation::Fine;
@@ -101,13 +105,18 @@ impl NodeLag {
     /// Returns how many blocks the node is behind. Blocks that were committed after the request do not count, so that a
     /// slow response is not lag.
     fn measure(&mut self, view: &View, sample: &Sample) -> u64 {
-        let distance_to = |height| view.chain.blocks_behind(&view.run, height, sample.height);
-        let assumed = self.assumed_height.take().filter(|(at, _)| *at <= sample.sent);
-        if distance_to(view.chain.max_height()) > view.run.plan().invariants.max_lag {
+        // The height from the previous poll counts only if this request was sent after it was known.
+        let behind_assumed = match self.assumed_height.take() {
+            Some((at, height)) if at <= sample.sent => view.chain.blocks_behind(&view.run, height, sample.height),
+            _ => 0,
+        };
+        let behind_highest = view
+            .chain
+            .blocks_behind(&view.run, view.chain.max_height(), sample.height);
+        if behind_highest > view.run.plan().invariants.max_lag {
             let height = view.chain.assumed_quorum_height(&view.nodes, &view.quorum);
             self.assumed_height = Some((view.run.now(), height));
         }
-        let behind_assumed = assumed.map_or(0, |(_, height)| distance_to(height));
         view.chain.lag(&view.run, sample).max(behind_assumed)
     }
 
@@ -119,6 +128,7 @@ impl NodeLag {
         let (since, height) = self.last_in_range;
         let due = height.saturating_add(sample.sent.since(since).0 / time_per_block);
         let limits_pace = delay * MESSAGES_PER_SYNCED_BLOCK > view.run.plan().network.block_time;
-        excess <= held_back || limits_pace && sample.height.saturating_add(PACE_TOLERANCE) >= due
+        let keeps_pace = sample.height.saturating_add(PACE_TOLERANCE) >= due;
+        excess <= held_back || (limits_pace && keeps_pace)
     }
 }

@@ -22,18 +22,21 @@ impl Check for NetworkLatency {
         let Record::Fault { id, state, detail, .. } = record else {
             return;
         };
-        let violation = |code: InfraCode| {
-            let expected = "a probe confirms the latency of the network on exactly its links";
-            DraftFinding::new(code.into(), view.run.now(), expected, detail).into()
-        };
-        let evaluation = match state {
-            _ if id != Network::LATENCY_ID => return,
-            FaultState::Verified => Evaluation::Fine,
-            FaultState::NoEffect => violation(InfraCode::FaultNoEffect),
-            FaultState::ExceededScope => violation(InfraCode::FaultExceededScope),
+        if id != Network::LATENCY_ID {
+            return;
+        }
+        let code = match state {
+            FaultState::Verified => {
+                ledger.record(view, NETWORK_LATENCY, None, Evaluation::Fine);
+                return;
+            }
+            FaultState::NoEffect => InfraCode::FaultNoEffect,
+            FaultState::ExceededScope => InfraCode::FaultExceededScope,
             _ => return,
         };
-        ledger.record(view, NETWORK_LATENCY, None, evaluation);
+        let expected = "a probe confirms the latency of the network on exactly its links";
+        let draft = DraftFinding::new(code.into(), view.run.now(), expected, detail);
+        ledger.report(view, NETWORK_LATENCY, draft);
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {

@@ -34,14 +34,7 @@ impl Check for Loads {
                 }
             }
             // A run that has failed gives its last transactions no time to be committed.
-            Record::Phase(Phase::TearingDown)
-                if view.run.settling().is_some()
-                    && !view.run.interrupted()
-                    && ledger
-                        .findings()
-                        .entries()
-                        .all(|entry| entry.class() >= Class::Inconclusive) =>
-            {
+            Record::Phase(Phase::TearingDown) if has_completed_steps(view, ledger) => {
                 for step in &view.run.plan().steps {
                     self.check_commits(view, step, ledger);
                 }
@@ -57,10 +50,10 @@ impl Check for Loads {
             .steps
             .iter()
             .any(|step| matches!(&step.action, Action::Load(load) if load.is_measured()));
-        has_load
-            .then(|| Obligations::new(LOAD, self.results.clone()))
-            .into_iter()
-            .collect()
+        if !has_load {
+            return Vec::new();
+        }
+        vec![Obligations::new(LOAD, self.results.clone())]
     }
 }
 
@@ -75,7 +68,9 @@ impl Loads {
         let draft = outcome_draft(view, step.index, outcome).or_else(|| check_ramp(view, step, &load, ledger));
         let state = match draft {
             Some(mut draft) => {
-                draft.observed.extend(failure.map(|failure| format!("; {failure}")));
+                if let Some(failure) = failure {
+                    draft.observed = format!("{}; {failure}", draft.observed);
+                }
                 ledger.report(view, LOAD, draft.clone());
                 Obligation::unchecked(draft)
             }
@@ -88,6 +83,16 @@ impl Loads {
         };
         self.results.push((None, state));
     }
+}
+
+/// Whether the run has come to the end of its steps without a failure or an interruption.
+fn has_completed_steps(view: &View, ledger: &Ledger) -> bool {
+    view.run.settling().is_some()
+        && !view.run.interrupted()
+        && ledger
+            .findings()
+            .entries()
+            .all(|entry| entry.class() >= Class::Inconclusive)
 }
 
 /// Names the fault that has kept a ramp from finding its limit, if any.
@@ -118,7 +123,9 @@ fn check_ramp(view: &View, step: &Step, load: &LoadView<'_>, ledger: &Ledger) ->
     );
     let is_complete = load.ramp_stages(ledger.findings().starvation()).len() == planned.ramp.len();
     let draft = match (ramp.sustained, ramp.limit) {
+        // The obligation is waived instead.
         (_, Some(Limit::Fault)) => return None,
+        // A sustained rate is a result if the ramp has found its limit, or has no more stages.
         (Some(_), Some(_)) => return None,
         (Some(_), None) if is_complete => return None,
         (_, None) => {
@@ -138,11 +145,10 @@ fn check_sending(view: &View, step: usize) -> Option<DraftFinding> {
         return None;
     };
     let track = &view.steps[step];
-    let (_, counts) = track
-        .load()
-        .counts()
-        .last()
-        .filter(|_| track.began().is_some() && !view.run.infra_lost())?;
+    if track.began().is_none() || view.run.infra_lost() {
+        return None;
+    }
+    let (_, counts) = track.load().counts().last()?;
     let sent = counts.sent.saturating_sub(counts.undelivered);
     outcome_draft(view, step, track.load().check_acceptance()).or_else(|| check_load_rate(view, step, load, sent))
 }
@@ -173,26 +179,32 @@ fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<D
         return None;
     }
     let began = view.steps.began(&view.run, step);
-    // A load without a duration lasts until all other steps and faults have ended. After that it only waits for
-    // responses.
-    let others = view.steps.iter().enumerate().filter(|(other, _)| *other != step);
-    let faults = view.faults.iter().filter_map(|tracked| tracked.revert_verified());
-    let last_end = others.filter_map(|(_, track)| track.ended()).chain(faults).max();
-    let lasted = load.duration.unwrap_or(last_end.unwrap_or(view.run.now()).since(began));
-    // The end of the run also ends a load that was sent to it.
-    let lasted = match view.run.plan().is_sent(step) {
-        true => lasted.min(view.run.now().since(began)),
-        false => lasted,
-    };
-    #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
-    let (sent, requested) = (sent as f64, load.rate * lasted.0 as f64 / 1000.0);
+    let lasted = measure_duration(view, step, load);
+    let requested = load.rate * lasted.0 as f64 / 1000.0;
+    // A fault that blocks a node's RPC also holds up the requests to it.
     let mut nodes = load.nodes.iter().filter_map(|name| view.nodes.id_of(name));
     let blocked = nodes.any(|node| view.faults.was_rpc_blocked(node, began));
-    if blocked || sent >= requested / 2.0 {
+    if blocked || sent as f64 >= requested / 2.0 {
         return None;
     }
     let rate = load.rate;
     let expected = format!("about {requested:.0} transactions are sent: {rate} per second for {lasted}");
     let observed = view.steps[step].load().describe();
     Some(DraftFinding::new(FindingCode::EvidenceLoadShort, began, expected, observed).in_step(step))
+}
+
+/// Returns for how long the `load` of `step` was meant to send.
+fn measure_duration(view: &View, step: usize, load: &Load) -> Ms {
+    let began = view.steps.began(&view.run, step);
+    // A load without a duration lasts until all other steps and faults have ended. After that it only waits for
+    // responses.
+    let others = view.steps.iter().enumerate().filter(|(other, _)| *other != step);
+    let faults = view.faults.iter().filter_map(|tracked| tracked.revert_verified());
+    let last_end = others.filter_map(|(_, track)| track.ended()).chain(faults).max();
+    let planned = load.duration.unwrap_or(last_end.unwrap_or(view.run.now()).since(began));
+    // The end of the run also ends a load that was sent to it.
+    if view.run.plan().is_sent(step) {
+        return planned.min(view.run.now().since(began));
+    }
+    planned
 }

@@ -37,29 +37,38 @@ impl Check for Minority {
 impl Minority {
     fn evaluate(&mut self, view: &View, node: NodeId, sample: &Sample, ledger: &Ledger) -> Evaluation {
         let safety = view.quorum.safety();
-        let Some(baseline) = safety
-            .halt_baseline
-            .as_ref()
-            .filter(|_| safety.minority.contains(&node))
-        else {
-            let overruled_by = safety.overruled_by.filter(|_| !safety.declared_quorums.is_empty());
-            return overruled_by.map_or(Evaluation::Fine, |step| Evaluation::Exempt(Exemption::Overruled(step)));
+        let baseline = match &safety.halt_baseline {
+            Some(baseline) if safety.minority.contains(&node) => baseline,
+            // The node may lack a quorum by the calculation, but a step has declared that it has one.
+            _ if let Some(step) = safety.overruled_by
+                && !safety.declared_quorums.is_empty() =>
+            {
+                return Evaluation::Exempt(Exemption::Overruled(step));
+            }
+            _ => return Evaluation::Fine,
         };
         // The votes that were cast before the quorum was lost can finalize the blocks up to the baseline, but no later
         // one.
-        let height = match view.chain.net().consensus.builds_without_quorum() {
-            true => sample.finalized.unwrap_or(0),
-            false => sample.height,
+        let height = if view.chain.net().consensus.builds_without_quorum() {
+            sample.finalized.unwrap_or(0)
+        } else {
+            sample.height
         };
         if height <= baseline.base.saturating_add(in_flight_blocks(view.chain.net())) {
             return Evaluation::Fine;
         }
         // Further growth above the same baseline has the same cause, and counts as a repetition.
-        self.first.take_if(|(from, _)| *from != baseline.from);
-        let (_, first) = *self.first.get_or_insert((baseline.from, node));
+        let first = match self.first {
+            Some((from, first)) if from == baseline.from => first,
+            _ => node,
+        };
+        self.first = Some((baseline.from, first));
         let draft = growth_draft(view, first, height, baseline.base, sample.sent);
-        let mut earlier = ledger.findings().drafts();
-        let earlier = earlier.find(|other| other.code == draft.code && other.node == draft.node);
+        // An `expect.halt` may have claimed the earlier finding. A repetition must have the same step.
+        let earlier = ledger
+            .findings()
+            .drafts()
+            .find(|other| other.code == draft.code && other.node == draft.node);
         draft.in_step(earlier.and_then(|earlier| earlier.step)).into()
     }
 }
@@ -75,9 +84,10 @@ pub(crate) fn growth_draft(view: &View, node: NodeId, height: u64, base: u64, se
     } else {
         (FindingCode::SafetyMinorityGrowth, "the node is cut off from a quorum")
     };
-    let what = match view.chain.net().consensus.builds_without_quorum() {
-        true => "finalized height",
-        false => "height",
+    let what = if view.chain.net().consensus.builds_without_quorum() {
+        "finalized height"
+    } else {
+        "height"
     };
     let expected = format!("no {what} above {limit} while {reason}: the chain was at {base} when quorum was lost");
     let observed = format!("{what} {height}; {}", view.nodes.describe_heights());

@@ -67,14 +67,6 @@ impl Check for Participation {
             )];
         }
         let blocks = view.participation.blocks();
-        let end = view.run.auditing().unwrap_or(view.run.now());
-        let is_unread = match blocks {
-            0 => view.chain.quorum_height_at(end) > view.run.ready_height().saturating_add(MIN_BLOCKS_OF_RUN),
-            _ => {
-                let due = view.chain.quorum_height_at(end.since(MAX_READ_DELAY));
-                due > view.participation.read_height().saturating_add(MAX_UNSIGNED_BLOCKS)
-            }
-        };
         let mut list = Vec::new();
         for node in view.nodes.ids_where(|_| true) {
             let obligation = match self.undecided.get(&node) {
@@ -86,22 +78,26 @@ impl Check for Participation {
             };
             list.push((Some(node), obligation));
         }
-        if is_unread {
+        if has_unread_blocks(view) {
             list.push((None, unread_signers(view)));
         }
         vec![Obligations::new(PARTICIPATION, list).with_extent(count(blocks, "block"))]
     }
 }
 
+/// Whether the chain is so far ahead of the blocks whose signers were read that a silence could go unnoticed.
+fn has_unread_blocks(view: &View) -> bool {
+    let end = view.run.auditing().unwrap_or(view.run.now());
+    if view.participation.blocks() == 0 {
+        return view.chain.quorum_height_at(end) > view.run.ready_height().saturating_add(MIN_BLOCKS_OF_RUN);
+    }
+    let due = view.chain.quorum_height_at(end.since(MAX_READ_DELAY));
+    due > view.participation.read_height().saturating_add(MAX_UNSIGNED_BLOCKS)
+}
+
 fn unread_signers(view: &View) -> Obligation {
     let observed = "no node returned those of the last blocks";
-    let code = FindingCode::EvidenceNotEvaluated;
-    Obligation::unchecked(DraftFinding::new(
-        code,
-        view.run.now(),
-        "the signers of the blocks",
-        observed,
-    ))
+    Obligation::unchecked(DraftFinding::not_evaluated(view, "the signers of the blocks", observed))
 }
 
 impl Participation {
@@ -120,7 +116,7 @@ impl Participation {
             } else if view.run.now() > deadline {
                 let observed = "it signed none of the last blocks, and there were too few to tell why";
                 let expected = "a signature after the last step";
-                let draft = DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed);
+                let draft = DraftFinding::not_evaluated(view, expected, observed);
                 Obligation::unchecked(draft.on_node(node))
             } else if view.participation.is_silent_above(node, goal.saturating_sub(1)) {
                 Obligation::waived("the run ended before it had signed again")
@@ -134,7 +130,8 @@ impl Participation {
 
     /// Evaluates the block at `height` for a validator; `None` if the block alone proves nothing.
     fn evaluate(&mut self, view: &View, node: NodeId, height: u64) -> Option<Evaluation> {
-        if !view.participation.is_silent_above(node, height.saturating_sub(1)) {
+        let has_signed = !view.participation.is_silent_above(node, height.saturating_sub(1));
+        if has_signed {
             self.silences.remove(&node);
             self.evaluated.insert(node);
             return Some(Evaluation::Fine);
@@ -153,12 +150,15 @@ impl Participation {
             last_height: height,
             blocks: 0,
         });
-        (silence.last_height, silence.blocks) = (height, silence.blocks + 1);
+        silence.last_height = height;
+        silence.blocks += 1;
         if !silence.is_too_long(view, node) {
             return None;
         }
         self.evaluated.insert(node);
-        Some(self.silences.remove(&node)?.to_draft(view, node).into())
+        // Start a new count, so that one silence gives one finding.
+        let silence = self.silences.remove(&node)?;
+        Some(silence.to_draft(view, node).into())
     }
 }
 

@@ -31,52 +31,24 @@ impl Check for Restarts {
         if let Record::Sample(Sample { node, .. }) | Record::RpcFailure { node, .. } = record
             && let Some(node_id) = view.nodes.id_of(node)
         {
-            let is_absent = !view.nodes[node_id].started();
-            let exemption = view
-                .exemptions()
-                .of_exit(node_id, None)
-                .or(is_absent.then_some(Exemption::LateStart));
-            ledger.record(
-                view,
-                RESTARTS,
-                Some(node_id),
-                exemption.map_or(Evaluation::Fine, Evaluation::Exempt),
-            );
+            let evaluation = match view.exemptions().of_exit(node_id, None) {
+                Some(exemption) => Evaluation::Exempt(exemption),
+                None if !view.nodes[node_id].started() => Evaluation::Exempt(Exemption::LateStart),
+                None => Evaluation::Fine,
+            };
+            ledger.record(view, RESTARTS, Some(node_id), evaluation);
         }
-        let (check, node_id, draft) = match view.change {
-            _ if view.run.infra_lost() => return,
-            _ if let Some(node_id) = find_failed_execution(view, record) => {
-                let code = FindingCode::Infra(InfraCode::ExitAtStart);
-                let exit = view.nodes[node_id].process().exit().unwrap_or_default();
-                let draft = DraftFinding::new(code, view.run.now(), "the host can execute the node's binary", exit);
-                (RESTARTS, node_id, draft)
-            }
-            Some(Change::UnexpectedExit(_)) if is_expected_refusal(view, record) => return,
-            Some(Change::UnexpectedExit(node_id)) if view.nodes[node_id].is_started_by_fault() => {
-                (CheckId::FAULTS, node_id, fault_node_exit_draft(view, node_id))
-            }
-            Some(Change::UnexpectedExit(node_id)) => (RESTARTS, node_id, exit_draft(view, node_id, record)),
-            Some(Change::UnexpectedRestart(node_id, generation)) => {
-                (RESTARTS, node_id, restart_draft(view, node_id, generation))
-            }
-            Some(Change::UntargetedStop(node_id)) => {
-                let code = FindingCode::Infra(InfraCode::FaultExceededScope);
-                let expected = "faults affect only their targets";
-                let observed = "the process was terminated, but no step targets this node";
-                (
-                    CheckId::FAULTS,
-                    node_id,
-                    DraftFinding::new(code, view.run.now(), expected, observed),
-                )
-            }
-            _ => return,
+        // The processes are gone with the infrastructure, which has its own finding.
+        if view.run.infra_lost() {
+            return;
+        }
+        let Some((check, node_id, mut draft)) = find_violation(view, record) else {
+            return;
         };
-        let height = (!view.nodes.is_service(node_id)).then_some(view.nodes[node_id].polls().max_height());
-        ledger.report(
-            view,
-            check,
-            draft.on_node(node_id).at_height(height).with_symptom(Symptom::Error),
-        );
+        if !view.nodes.is_service(node_id) {
+            draft = draft.at_height(view.nodes[node_id].polls().max_height());
+        }
+        ledger.report(view, check, draft.on_node(node_id).with_symptom(Symptom::Error));
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
@@ -90,6 +62,34 @@ impl Check for Restarts {
             }
         }
         vec![Obligations::continuous(RESTARTS, obligations)]
+    }
+}
+
+/// Returns the check, the node and the finding if `record` is an exit or a restart that nothing accounts for.
+fn find_violation(view: &View, record: &Record) -> Option<(CheckId, NodeId, DraftFinding)> {
+    if let Some(node) = find_failed_execution(view, record) {
+        let code = FindingCode::Infra(InfraCode::ExitAtStart);
+        let exit = view.nodes[node].process().exit().unwrap_or_default();
+        let draft = DraftFinding::new(code, view.run.now(), "the host can execute the node's binary", exit);
+        return Some((RESTARTS, node, draft));
+    }
+    match view.change {
+        Some(Change::UnexpectedExit(_)) if is_expected_refusal(view, record) => None,
+        Some(Change::UnexpectedExit(node)) if view.nodes[node].is_started_by_fault() => {
+            Some((CheckId::FAULTS, node, fault_node_exit_draft(view, node)))
+        }
+        Some(Change::UnexpectedExit(node)) => Some((RESTARTS, node, exit_draft(view, node, record))),
+        Some(Change::UnexpectedRestart(node, generation)) => {
+            Some((RESTARTS, node, restart_draft(view, node, generation)))
+        }
+        Some(Change::UntargetedStop(node)) => {
+            let code = FindingCode::Infra(InfraCode::FaultExceededScope);
+            let expected = "faults affect only their targets";
+            let observed = "the process was terminated, but no step targets this node";
+            let draft = DraftFinding::new(code, view.run.now(), expected, observed);
+            Some((CheckId::FAULTS, node, draft))
+        }
+        _ => None,
     }
 }
 
@@ -110,7 +110,7 @@ fn incomplete_log_obligation(view: &View, node: NodeId, reason: &str) -> Obligat
         return Obligation::Unchecked(None);
     }
     let expected = "a complete log, to rule out a fatal error";
-    let draft = DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, reason);
+    let draft = DraftFinding::not_evaluated(view, expected, reason);
     Obligation::unchecked(draft.on_node(node))
 }
 
@@ -133,6 +133,7 @@ fn find_expected_refusal<'a>(view: &'a View, node: &NodeName) -> Option<&'a str>
         .expected_refusal()
 }
 
+/// Whether `record` is an exit with the error that a fault expects of its node.
 fn is_expected_refusal(view: &View, record: &Record) -> bool {
     let Record::Node {
         node,
@@ -141,10 +142,16 @@ fn is_expected_refusal(view: &View, record: &Record) -> bool {
     else {
         return false;
     };
-    let error = cause.as_ref().or(tail.last()).filter(|_| *code != Some(0));
-    error
-        .zip(find_expected_refusal(view, node))
-        .is_some_and(|(error, text)| error.contains(text))
+    if *code == Some(0) {
+        return false;
+    }
+    let Some(refusal) = find_expected_refusal(view, node) else {
+        return false;
+    };
+    cause
+        .as_ref()
+        .or(tail.last())
+        .is_some_and(|error| error.contains(refusal))
 }
 
 fn fault_node_exit_draft(view: &View, node: NodeId) -> DraftFinding {
@@ -164,25 +171,28 @@ fn fault_node_exit_draft(view: &View, node: NodeId) -> DraftFinding {
 }
 
 fn exit_draft(view: &View, node: NodeId, record: &Record) -> DraftFinding {
-    let exit = view.nodes[node].process().exit().unwrap_or_default();
-    let code = match view.chain.is_past_startup(&view.run, &view.nodes) {
-        _ if view.nodes.is_service(node) => FindingCode::Infra(InfraCode::ServiceExited),
-        true => FindingCode::LivenessExit,
-        false if has_failed_on_saved_state(view, node, record) => FindingCode::LivenessExit,
-        false => FindingCode::Infra(InfraCode::ExitAtStart),
+    let process = view.nodes[node].process();
+    let exit = process.exit().unwrap_or_default();
+    let is_past_startup = view.chain.is_past_startup(&view.run, &view.nodes);
+    // An exit during startup usually means that the node was set up wrongly, for which the chain is not blamed.
+    let code = if view.nodes.is_service(node) {
+        FindingCode::Infra(InfraCode::ServiceExited)
+    } else if is_past_startup || has_failed_on_saved_state(view, node, record) {
+        FindingCode::LivenessExit
+    } else {
+        FindingCode::Infra(InfraCode::ExitAtStart)
     };
-    // The dynamic loader exits with 127 if it cannot find a library.
-    let expected = match view.nodes[node].process().exit_code() {
-        Some(127) if !view.chain.is_past_startup(&view.run, &view.nodes) => {
-            "no unexpected exit (nodes get a clean environment; set variables such as LD_LIBRARY_PATH in `env`)"
-        }
-        _ if code == FindingCode::LivenessExit && !view.chain.is_past_startup(&view.run, &view.nodes) => {
-            "the node starts from the saved state"
-        }
-        _ if code == FindingCode::Infra(InfraCode::ExitAtStart) && has_new_settings(view, node) => {
-            "no unexpected exit (the node's arguments or configuration have changed since its state was saved)"
-        }
-        _ => "no unexpected exit",
+    let expected = if is_past_startup {
+        "no unexpected exit"
+    } else if process.exit_code() == Some(127) {
+        // The dynamic loader exits with 127 if it cannot find a library.
+        "no unexpected exit (nodes get a clean environment; set variables such as LD_LIBRARY_PATH in `env`)"
+    } else if code == FindingCode::LivenessExit {
+        "the node starts from the saved state"
+    } else if code == FindingCode::Infra(InfraCode::ExitAtStart) && has_new_settings(view, node) {
+        "no unexpected exit (the node's arguments or configuration have changed since its state was saved)"
+    } else {
+        "no unexpected exit"
     };
     let mut hints = view.run.plan().network.exit_hints.iter();
     let expected = match hints.find(|(text, _)| exit.contains(text.as_str())) {
@@ -199,11 +209,12 @@ pub(crate) fn may_follow_from_halt(view: &View, exit: &DraftFinding) -> bool {
     let service = exit.node.and_then(|node| view.run.plan().service_at(node.index()));
     let last_block = view.chain.quorum_grew();
     // The exit of a signer causes a halt, unless the halt came first.
-    let is_cause = service.is_some_and(|service| !service.required_by.is_empty())
-        && exit.since.since(last_block)
-            <= view
-                .quorum
-                .stall_limit(&view.run)
-                .min(MAX_GAP + view.run.plan().network.block_time);
-    must_progress && !is_cause && last_block <= exit.since + view.run.plan().poll_interval()
+    let is_required = service.is_some_and(|service| !service.required_by.is_empty());
+    let normal_wait = view
+        .quorum
+        .stall_limit(&view.run)
+        .min(MAX_GAP + view.run.plan().network.block_time);
+    let is_cause = is_required && exit.since.since(last_block) <= normal_wait;
+    let has_progressed = last_block > exit.since + view.run.plan().poll_interval();
+    must_progress && !is_cause && !has_progressed
 }

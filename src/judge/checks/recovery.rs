@@ -48,9 +48,10 @@ impl Check for Recovery {
         };
         if let Some((node, _)) = view.new_sample() {
             let height = view.chain.final_height_of(&view.nodes, node);
-            let last = self.finalized.entry(node).or_insert((height, since));
-            if height > last.0 {
-                *last = (height, view.run.now());
+            let (last_height, grew) = self.finalized.entry(node).or_insert((height, since));
+            if height > *last_height {
+                *last_height = height;
+                *grew = view.run.now();
             }
             if view.recovery().describe_unreadiness(node).is_none() {
                 self.last_ready.insert(node, view.run.now());
@@ -77,38 +78,37 @@ impl Check for Recovery {
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
-        let obligation = |node: NodeId| match self.result.as_ref().map(|nodes| nodes[&node]) {
-            None => Obligation::Unchecked(None),
-            Some(Settling::Done) => Obligation::Evaluated,
-            Some(Settling::Exempt) if view.nodes.has_crashed(&view.run, node) || view.nodes[node].has_infra_error() => {
-                Obligation::Unchecked(None)
-            }
-            Some(Settling::Exempt) => Obligation::Waived(
-                view.faults
-                    .why_left_down(&view.nodes, node)
-                    .unwrap_or("the scenario leaves it without a quorum".to_owned()),
-            ),
-            Some(pending) => {
-                let expected = "the run waits until recovery after the last step completes or times out";
-                let observed = format!(
-                    "still waiting for {}",
-                    view.recovery().describe_settling(node, pending).unwrap_or_default()
-                );
-                Obligation::unchecked(DraftFinding::new(
-                    FindingCode::EvidenceNotEvaluated,
-                    view.run.now(),
-                    expected,
-                    observed,
-                ))
-            }
-        };
-        vec![Obligations::new(CheckId::RECOVERY, each_node(view, obligation))]
+        let list = each_node(view, |node| self.obligation_of(view, node));
+        vec![Obligations::new(CheckId::RECOVERY, list)]
     }
 }
 
 impl Recovery {
     pub(crate) const fn has_expired(&self) -> bool {
         self.expired
+    }
+
+    fn obligation_of(&self, view: &View, node: NodeId) -> Obligation {
+        let Some(result) = &self.result else {
+            return Obligation::Unchecked(None);
+        };
+        match result[&node] {
+            Settling::Done => Obligation::Evaluated,
+            // The run did not wait for the node because of a failure, which waives nothing.
+            Settling::Exempt if view.nodes.has_crashed(&view.run, node) || view.nodes[node].has_infra_error() => {
+                Obligation::Unchecked(None)
+            }
+            Settling::Exempt => match view.faults.why_left_down(&view.nodes, node) {
+                Some(reason) => Obligation::Waived(reason),
+                None => Obligation::waived("the scenario leaves it without a quorum"),
+            },
+            pending => {
+                let expected = "the run waits until recovery after the last step completes or times out";
+                let awaited = view.recovery().describe_settling(node, pending).unwrap_or_default();
+                let observed = format!("still waiting for {awaited}");
+                Obligation::unchecked(DraftFinding::not_evaluated(view, expected, observed))
+            }
+        }
     }
 
     /// Stores how far each node has come in the final recovery.
@@ -129,13 +129,15 @@ impl Recovery {
     /// has failed or is not reverted yet, if its recovery is already judged, or if the chain is allowed to halt.
     fn chaos_deadline(&self, view: &View, fault: FaultId) -> Option<Ms> {
         let tracked = &view.faults[fault];
-        let from = tracked
-            .revert_verified()
-            .filter(|_| tracked.step().is_none() && tracked.recovered().is_none())?;
-        if tracked.has_failed() || self.judged_faults.contains(&fault) {
+        let reverted = tracked.revert_verified()?;
+        let is_chaos = tracked.step().is_none();
+        let is_decided = tracked.recovered().is_some() || self.judged_faults.contains(&fault);
+        if !is_chaos || is_decided || tracked.has_failed() {
             return None;
         }
-        Some(from.max(view.quorum.liveness().live_since?) + tracked.recovery_timeout())
+        // The targets can catch up only while the chain has a quorum.
+        let live_since = view.quorum.liveness().live_since?;
+        Some(reverted.max(live_since) + tracked.recovery_timeout())
     }
 
     /// Reports the nodes that have not recovered within `timeouts.settle` after `since`. The waits for finality and
@@ -174,16 +176,20 @@ impl Recovery {
             let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
             ledger.report(view, CheckId::RECOVERY, draft.on_node(node_id).at_height(node.height()));
         }
-        self.expired |= !keeps_waiting;
+        if !keeps_waiting {
+            self.expired = true;
+        }
     }
 }
 
 /// Whether further blocks are being read that will decide `participation` for a validator.
 fn awaits_signatures(view: &View, ledger: &Ledger) -> bool {
     let check = CheckId::Invariant(Invariant::Participation);
-    let is_reported = |node: NodeId| ledger.findings_of(check).any(|entry| entry.draft.node == Some(node));
-    view.run.now() <= view.participation.last_read() + view.run.plan().timeouts.settle
-        && !view.list_owed_signatures().into_iter().all(is_reported)
+    if view.run.now() > view.participation.last_read() + view.run.plan().timeouts.settle {
+        return false;
+    }
+    let mut owing = view.list_owed_signatures().into_iter();
+    owing.any(|node| ledger.findings_of(check).all(|entry| entry.draft.node != Some(node)))
 }
 
 /// Reports the targets of a chaos fault that have not recovered. Targets that another fault holds down
@@ -193,6 +199,7 @@ fn report_chaos_targets(view: &View, fault: FaultId, ledger: &mut Ledger) {
     let timeout = tracked.recovery_timeout();
     for node_id in view.recovery().unrecovered_nodes(fault) {
         let node = &view.nodes[node_id];
+        // These nodes have no process to wait for, or a finding of their own.
         if !node.started() || node.has_infra_error() || view.nodes.has_crashed(&view.run, node_id) {
             continue;
         }

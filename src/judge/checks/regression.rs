@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
-use trialnet_model::plan::command::{Place, Run};
+use trialnet_model::plan::command::Place;
 use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Action, Invariant};
 
@@ -78,13 +78,15 @@ impl HeightRegression {
 fn find_regression(view: &View, node_id: NodeId, sample: &Sample) -> Option<DraftFinding> {
     let node = &view.nodes[node_id];
     let floor = node.data().floor();
-    let least = floor.saturating_sub(
-        view.chain
-            .net()
-            .consensus
-            .max_height_decrease(view.chain.finality_depth()),
-    );
-    let least = least.min(node.polls().finalized().unwrap_or(u64::MAX));
+    let max_decrease = view
+        .chain
+        .net()
+        .consensus
+        .max_height_decrease(view.chain.finality_depth());
+    let least = floor
+        .saturating_sub(max_decrease)
+        .min(node.polls().finalized().unwrap_or(u64::MAX));
+    // A poll from before a wipe is about data that is gone.
     if sample.height >= least || sample.sent < node.data().wiped() {
         return None;
     }
@@ -112,8 +114,9 @@ fn find_command_while_down(view: &View, node: NodeId) -> Option<usize> {
     let track = &view.nodes[node];
     let down = track.polls().grew()..=track.process().started_at();
     view.run.plan().steps.iter().rposition(|step| {
-        let is_in_node = |run: &Run| matches!(&run.place, Place::Node { node, .. } if node == track.name());
-        matches!(&step.action, Action::Run(run) if is_in_node(run))
+        let Action::Run(run) = &step.action else { return false };
+        let is_in_node = matches!(&run.place, Place::Node { node, .. } if node == track.name());
+        is_in_node
             && view.steps[step.index]
                 .began()
                 .is_some_and(|began| down.contains(&began))

@@ -47,14 +47,19 @@ impl Check for Responses {
         let evaluation = match record {
             Record::Sample(sample) => self.evaluate_response(view, node_id, sample, ledger),
             Record::RpcFailure { .. } => evaluate_failure(view, node_id, ledger),
-            _ => return self.track_zero_power(view, node_id, sent),
+            _ => {
+                self.track_zero_power(view, node_id, sent);
+                return;
+            }
         };
-        if let Some((from, to)) = view.nodes[node_id].polls().long_gap().filter(|(_, to)| *to == sent) {
+        // A gap is reported once, at the poll that ends it.
+        if let Some((from, to)) = view.nodes[node_id].polls().long_gap()
+            && to == sent
+        {
             let mut draft = gap_draft(view, node_id, from, to);
-            let late = ledger.findings().starvation().longest_poll_delay(from);
-            draft
-                .observed
-                .extend(late.map(|by| format!("; polls were up to {} late", format_duration(by))));
+            if let Some(delay) = ledger.findings().starvation().longest_poll_delay(from) {
+                draft.observed = format!("{}; polls were up to {} late", draft.observed, format_duration(delay));
+            }
             ledger.report_on_run(view, draft);
         }
         ledger.record(view, CheckId::RPC, Some(node_id), evaluation);
@@ -80,6 +85,7 @@ impl Responses {
         }
         let exemption = view.exemptions().of_rpc(node);
         if let Some(since) = self.zero_power_since.get_mut(&node) {
+            // The timeout runs only while the node must give valid responses.
             if exemption.is_some() || view.run.ready().is_none() {
                 *since = sample.sent;
             }
@@ -98,14 +104,17 @@ impl Responses {
             return None;
         }
         let known = self.chain_id.get_or_insert_with(|| chain.to_owned());
-        (known != chain).then(|| {
-            DraftFinding::new(
-                FindingCode::Infra(InfraCode::OtherChain),
-                view.run.now(),
-                format!("chain ID {known}, as on the other nodes"),
-                format!("chain ID {chain}"),
-            )
-        })
+        if known == chain {
+            return None;
+        }
+        let code = FindingCode::Infra(InfraCode::OtherChain);
+        let expected = format!("chain ID {known}, as on the other nodes");
+        Some(DraftFinding::new(
+            code,
+            view.run.now(),
+            expected,
+            format!("chain ID {chain}"),
+        ))
     }
 }
 
@@ -125,10 +134,14 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
         return Evaluation::Exempt(exemption);
     }
     let node = &view.nodes[node_id];
-    let (Some(streak), Some(ready)) = (node.polls().rpc_failure(), view.run.ready()) else {
+    let Some(streak) = node.polls().rpc_failure() else {
         return Evaluation::Fine;
     };
-    let (code, timeout) = match streak.cause {
+    // Until the network is ready, `timeouts.start` applies instead.
+    let Some(ready) = view.run.ready() else {
+        return Evaluation::Fine;
+    };
+    let (code, mut timeout) = match streak.cause {
         RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), FORWARD_LOST_TIMEOUT),
         RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), FORWARD_LOST_TIMEOUT),
         _ if node.process().is_unsupervised() => (FindingCode::Infra(InfraCode::AgentTimeout), SUPERVISOR_TIMEOUT),
@@ -140,10 +153,9 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
         }
     };
     // An election may take as long as the chain may go without a block.
-    let timeout = match view.exemptions().may_lack_leader(node_id) && view.exemptions().may_cause_election() {
-        true => timeout.max(view.quorum.stall_limit(&view.run)),
-        false => timeout,
-    };
+    if view.exemptions().may_lack_leader(node_id) && view.exemptions().may_cause_election() {
+        timeout = timeout.max(view.quorum.stall_limit(&view.run));
+    }
     // If slow port-forwards alternate with the node's own timeouts, neither kind lasts long enough by itself.
     let began = match streak.cause {
         RpcFailure::Opening => streak.unanswered_since,
@@ -175,9 +187,10 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
         describe_cause(streak.cause),
         format_duration(duration)
     );
-    let expected = match node.is_disconnected() {
-        true => "a connection from trialnet to the node",
-        false => "an RPC response",
+    let expected = if node.is_disconnected() {
+        "a connection from trialnet to the node"
+    } else {
+        "an RPC response"
     };
     let expected = format!("{expected} at least every {timeout}, as no active fault prevents it");
     let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
@@ -199,32 +212,36 @@ pub(crate) fn each_polled_node(view: &View) -> Vec<(Subject, Obligation)> {
         );
         return vec![(None, Obligation::unchecked(draft))];
     }
-    let end = view.run.closed().unwrap_or(view.run.now());
-    each_node(view, |node_id| {
-        let node = &view.nodes[node_id];
-        let left_down = view.faults.why_left_down(&view.nodes, node_id);
-        let last_polled = node.polls().last_polled().unwrap_or(ready);
-        let is_abandoned =
-            left_down.is_none() && end.since(last_polled) > MAX_GAP.max(view.run.plan().invariants.max_stall);
-        match (node.polls().last(), left_down, node.polls().long_gap()) {
-            (None, Some(reason), _) => Obligation::Waived(reason),
-            (None, None, _) => {
-                let expected = "a response from each started node that no fault targets";
-                Obligation::unchecked(
-                    DraftFinding::new(
-                        FindingCode::EvidenceUnreachable,
-                        ready,
-                        expected,
-                        "the node never responded",
-                    )
-                    .on_node(node_id),
-                )
-            }
-            (_, _, Some((from, to))) => Obligation::unchecked(gap_draft(view, node_id, from, to)),
-            _ if is_abandoned => Obligation::unchecked(gap_draft(view, node_id, last_polled, end)),
-            _ => Obligation::Evaluated,
+    each_node(view, |node| polled_node_obligation(view, node, ready))
+}
+
+/// Returns the obligation of one node in a network that became `ready` at that time.
+fn polled_node_obligation(view: &View, node_id: NodeId, ready: Ms) -> Obligation {
+    let polls = view.nodes[node_id].polls();
+    let left_down = view.faults.why_left_down(&view.nodes, node_id);
+    if polls.last().is_none() {
+        if let Some(reason) = left_down {
+            return Obligation::Waived(reason);
         }
-    })
+        let expected = "a response from each started node that no fault targets";
+        let draft = DraftFinding::new(
+            FindingCode::EvidenceUnreachable,
+            ready,
+            expected,
+            "the node never responded",
+        );
+        return Obligation::unchecked(draft.on_node(node_id));
+    }
+    if let Some((from, to)) = polls.long_gap() {
+        return Obligation::unchecked(gap_draft(view, node_id, from, to));
+    }
+    // No poll ends a gap that lasts until the end of the run.
+    let end = view.run.closed().unwrap_or(view.run.now());
+    let last_polled = polls.last_polled().unwrap_or(ready);
+    if left_down.is_none() && end.since(last_polled) > MAX_GAP.max(view.run.plan().invariants.max_stall) {
+        return Obligation::unchecked(gap_draft(view, node_id, last_polled, end));
+    }
+    Obligation::Evaluated
 }
 
 fn gap_draft(view: &View, node: NodeId, from: Ms, to: Ms) -> DraftFinding {

@@ -36,16 +36,13 @@ pub(crate) struct Shutdown {
 impl Check for Shutdown {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
         let Record::Node { node, event } = record else { return };
-        let Some(node_id) = view
-            .nodes
-            .id_of(node)
-            .filter(|node_id| !view.nodes.is_service(*node_id) && !view.nodes[*node_id].is_started_by_fault())
-        else {
+        let Some(node_id) = view.nodes.id_of(node) else { return };
+        if view.nodes.is_service(node_id) || view.nodes[node_id].is_started_by_fault() {
             return;
-        };
+        }
         let is_teardown = view.run.closed().is_some();
         // An aborted run removes its network in no particular order, and with faults in place.
-        if !view.run.plan().node_has(node, Capability::Supervisor) || is_teardown && view.run.auditing().is_none() {
+        if !view.run.plan().node_has(node, Capability::Supervisor) || (is_teardown && view.run.auditing().is_none()) {
             return;
         }
         match event {
@@ -62,11 +59,18 @@ impl Check for Shutdown {
                 ..
             } => {
                 let was_running = self.running.remove(&(node_id, component.clone()));
+                // Any other exit is a matter for the check `restarts`.
                 if !was_running || !(*requested || is_teardown) {
                     return;
                 }
-                let evaluation = match signal.or(code.map(|code| code.saturating_sub(SIGNAL_BASE))) {
-                    _ if let Some(fault) = find_hindrance(view, node_id) => Evaluation::Exempt(Exemption::Fault(fault)),
+                if let Some(fault) = find_hindrance(view, node_id) {
+                    let exempt = Evaluation::Exempt(Exemption::Fault(fault));
+                    ledger.record(view, CLEAN_SHUTDOWN, Some(node_id), exempt);
+                    return;
+                }
+                // An ordinary exit code gives a negative number, which matches no signal.
+                let terminated_by = signal.or(code.map(|code| code.saturating_sub(SIGNAL_BASE)));
+                let evaluation = match terminated_by {
                     Some(SIGKILL) if is_teardown => {
                         self.killed.insert(node_id, view.run.now());
                         return;
@@ -76,7 +80,7 @@ impl Check for Shutdown {
                     Some(SIGKILL) | None => return,
                     Some(SIGTERM) => Evaluation::Fine,
                     _ if code.is_some_and(|code| is_clean(view, code)) => Evaluation::Fine,
-                    // A node that replays the chain exits at an upgrade, and the SIGTERM for its log line may come first.
+                    // A node that replays the chain exits at an upgrade; the SIGTERM for its log line may come first.
                     _ if cause.iter().any(|line| view.upgrade_halts().is_planned_halt(line)) => return,
                     _ => {
                         let observed =
@@ -98,35 +102,8 @@ impl Check for Shutdown {
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let running = self.running_nodes(view);
-        let shortest_grace = view.run.plan().timeouts.discard_limits().idle;
-        let grace_ended = view.run.closed().unwrap_or(view.run.now()) + shortest_grace;
-        let obligation = |node: NodeId| {
-            if !view
-                .run
-                .plan()
-                .node_has(view.nodes[node].name(), Capability::Supervisor)
-            {
-                Obligation::waived("trialnet does not supervise these pods")
-            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, node) {
-                Obligation::Waived(reason)
-            } else if view.run.auditing().is_none() {
-                Obligation::Unchecked(None)
-            } else if running.contains(&node) || self.killed.get(&node).is_some_and(|at| *at < grace_ended) {
-                let expected = "the node's exit code after SIGTERM";
-                let draft = DraftFinding::new(
-                    FindingCode::EvidenceNotEvaluated,
-                    view.run.now(),
-                    expected,
-                    "the node was removed before its exit was observed",
-                );
-                Obligation::unchecked(draft.on_node(node))
-            } else if self.killed.contains_key(&node) {
-                Obligation::waived("killed after the grace period, so there is no exit code")
-            } else {
-                Obligation::Evaluated
-            }
-        };
-        vec![Obligations::new(CLEAN_SHUTDOWN, each_node(view, obligation))]
+        let list = each_node(view, |node| self.obligation_of(view, node, running.contains(&node)));
+        vec![Obligations::new(CLEAN_SHUTDOWN, list)]
     }
 }
 
@@ -138,17 +115,44 @@ impl Shutdown {
             .filter(|node| view.faults.why_left_down(&view.nodes, *node).is_none())
             .collect()
     }
+
+    fn obligation_of(&self, view: &View, node: NodeId, is_running: bool) -> Obligation {
+        let plan = view.run.plan();
+        if !plan.node_has(view.nodes[node].name(), Capability::Supervisor) {
+            return Obligation::waived("trialnet does not supervise these pods");
+        }
+        if let Some(reason) = view.faults.why_left_down(&view.nodes, node) {
+            return Obligation::Waived(reason);
+        }
+        if view.run.auditing().is_none() {
+            return Obligation::Unchecked(None);
+        }
+        // A node that was killed before even the shortest grace period had ended has had no chance to exit.
+        let grace_ended = view.run.closed().unwrap_or(view.run.now()) + plan.timeouts.discard_limits().idle;
+        let killed = self.killed.get(&node);
+        if is_running || killed.is_some_and(|at| *at < grace_ended) {
+            let expected = "the node's exit code after SIGTERM";
+            let observed = "the node was removed before its exit was observed";
+            return Obligation::unchecked(DraftFinding::not_evaluated(view, expected, observed).on_node(node));
+        }
+        if killed.is_some() {
+            return Obligation::waived("killed after the grace period, so there is no exit code");
+        }
+        Obligation::Evaluated
+    }
 }
 
 fn is_clean(view: &View, code: i32) -> bool {
-    let mut declared = view
-        .run
-        .plan()
-        .network
-        .stored_definition()
-        .into_iter()
-        .flat_map(|chain| &chain.clean_exit_codes);
-    code == 0 || declared.any(|clean| i32::try_from(*clean) == Ok(code))
+    if code == 0 {
+        return true;
+    }
+    let Some(definition) = view.run.plan().network.stored_definition() else {
+        return false;
+    };
+    definition
+        .clean_exit_codes
+        .iter()
+        .any(|clean| i32::try_from(*clean) == Ok(code))
 }
 
 fn shutdown_draft(view: &View, node: NodeId, since: Ms, expected: &str, observed: String) -> DraftFinding {
@@ -158,22 +162,18 @@ fn shutdown_draft(view: &View, node: NodeId, since: Ms, expected: &str, observed
 
 /// Evaluates a SIGKILL that a component of `node` got during the steps; `None` if it did not follow a SIGTERM.
 fn evaluate_kill(view: &View, node: NodeId, component: &str) -> Option<Evaluation> {
-    let active = || {
-        view.faults
-            .iter()
-            .filter(|tracked| tracked.is_declared() && tracked.applies_to(node))
-    };
     let limits = view.run.plan().timeouts.stop_limits();
     let since = view.run.now().since(limits.idle);
-    let stop = active().rfind(|tracked| tracked.impact().stops_gracefully() && tracked.planned() <= Some(since))?;
-    // A node that is paused, starved or waits for its disk may be unable to exit in time. A failed upgrade has its own
-    // finding.
-    let may_block = |other: &&FaultTrack| {
-        let impact = other.impact();
-        other.has_failed() || other.id() != stop.id() && impact.explains_rpc_failure() && !impact.stops_gracefully()
-    };
-    if let Some(other) = active().find(may_block) {
-        return Some(Evaluation::Exempt(Exemption::Fault(other.id())));
+    // The SIGTERM must be old enough for the wait to have timed out.
+    let stop = active_faults(view, node)
+        .rfind(|tracked| tracked.impact().stops_gracefully() && tracked.planned() <= Some(since))?;
+    for other in active_faults(view, node) {
+        // A node that is paused, starved or waits for its disk may be unable to exit in time.
+        let may_block = other.impact().explains_rpc_failure() && !other.impact().stops_gracefully();
+        // A failed upgrade has its own finding.
+        if other.has_failed() || (other.id() != stop.id() && may_block) {
+            return Some(Evaluation::Exempt(Exemption::Fault(other.id())));
+        }
     }
     let expected = format!("an exit after SIGTERM within `timeouts.stop` ({limits})");
     let observed = format!(
@@ -189,16 +189,20 @@ fn evaluate_kill(view: &View, node: NodeId, component: &str) -> Option<Evaluatio
 
 /// Returns a fault that has taken away something that `node` needs to shut down: its disk, its pod or a service.
 fn find_hindrance(view: &View, node: NodeId) -> Option<FaultId> {
-    let mut active = view
-        .faults
-        .iter()
-        .filter(|tracked| tracked.is_declared() && tracked.applies_to(node));
-    let found = active.find(|tracked| {
+    for tracked in active_faults(view, node) {
         let impact = tracked.impact();
-        impact.blocks_writes()
-            || impact.acts_on_kube_nodes() && impact.takes_offline()
-            || tracked.auto_restarts()
-            || !tracked.targets().contains(&node)
-    });
-    found.map(FaultTrack::id)
+        let removes_pod = tracked.auto_restarts() || (impact.acts_on_kube_nodes() && impact.takes_offline());
+        let acts_on_service = !tracked.targets().contains(&node);
+        if impact.blocks_writes() || removes_pod || acts_on_service {
+            return Some(tracked.id());
+        }
+    }
+    None
+}
+
+/// Returns the active faults that target `node`, or a service that it requires.
+fn active_faults(view: &View, node: NodeId) -> impl DoubleEndedIterator<Item = &FaultTrack> {
+    view.faults
+        .iter()
+        .filter(move |tracked| tracked.is_declared() && tracked.applies_to(node))
 }

@@ -43,9 +43,13 @@ impl Check for Stall {
     }
 
     fn deadlines(&self, view: &View, ledger: &Ledger) -> Vec<Ms> {
-        let began = self.began.filter(|_| !view.run.is_disabled(Invariant::MaxStall));
-        let from = began.and_then(|began| ledger.timeout_start(MAX_STALL, None, began));
-        from.map(|from| from + self.limit).into_iter().collect()
+        if !view.run.is_disabled(Invariant::MaxStall)
+            && let Some(began) = self.began
+            && let Some(from) = ledger.timeout_start(MAX_STALL, None, began)
+        {
+            return vec![from + self.limit];
+        }
+        Vec::new()
     }
 
     fn obligations(&self, view: &View) -> Vec<Obligations> {
@@ -63,6 +67,7 @@ impl Stall {
         }
         let live_since = view.quorum.liveness().live_since;
         let began = live_since.and_then(|live| view.blocks_due_from(live.max(ready).max(view.chain.progressed())));
+        // A new wait does not inherit the limit of the last one.
         if began != self.began {
             self.began = began;
             self.limit = Ms(0);
@@ -78,9 +83,11 @@ impl Stall {
         let Some(from) = ledger.timeout_start(MAX_STALL, None, began) else {
             return Evaluation::StillViolated;
         };
-        // This runs for every record, so the cheap test comes first. Only time in which nodes were observed counts.
-        let is_late = view.run.now().since(from) > self.limit;
-        let Some((from, until)) = is_late.then(|| self.prove_stall(view, from)).flatten() else {
+        // This runs for every record, so the cheap test comes first.
+        if view.run.now().since(from) <= self.limit {
+            return Evaluation::Fine;
+        }
+        let Some((from, until)) = self.prove_stall(view, from) else {
             return Evaluation::Fine;
         };
         let height = view.chain.quorum_height();
@@ -98,10 +105,6 @@ impl Stall {
     /// neither prove nor refute is stored as missing evidence.
     fn prove_stall(&mut self, view: &View, from: Ms) -> Option<(Ms, Ms)> {
         let chain = &view.chain;
-        let prove = |height: u64, from: Ms| {
-            let until = chain.height_confirmed_until(&view.run, &view.nodes, &view.quorum, height)?;
-            (until.since(from) > self.limit).then_some((from, until))
-        };
         // An unreachable node may have completed a quorum for the blocks that only some of the others have. The chain
         // has stalled all the same if those have gained no block since.
         let ahead = view
@@ -109,7 +112,9 @@ impl Stall {
             .iter()
             .filter(|node| node.polls().max_height() > chain.quorum_height());
         let last_gain = ahead.map(|node| node.polls().grew()).fold(from, Ms::max);
-        let stall = prove(chain.quorum_height(), from).or_else(|| prove(chain.max_height(), last_gain));
+        let stall = self
+            .confirm_stall(view, chain.quorum_height(), from)
+            .or_else(|| self.confirm_stall(view, chain.max_height(), last_gain));
         // A proof or a new block appears only in the next poll, which is due within `MAX_GAP`.
         let is_overdue = view.run.now().since(last_gain) > self.limit + MAX_GAP;
         if stall.is_some() {
@@ -120,6 +125,17 @@ impl Stall {
         stall
     }
 
+    /// Returns the period since `from` in which the chain was observed to stay at `height`, if it exceeds the limit.
+    fn confirm_stall(&self, view: &View, height: u64, from: Ms) -> Option<(Ms, Ms)> {
+        let until = view
+            .chain
+            .height_confirmed_until(&view.run, &view.nodes, &view.quorum, height)?;
+        if until.since(from) <= self.limit {
+            return None;
+        }
+        Some((from, until))
+    }
+
     /// Returns the gaps in the polls of the nodes or, if there are none, the obligation of the network.
     fn list_obligations(&self, view: &View) -> Vec<(Subject, Obligation)> {
         let mut gaps = each_polled_node(view);
@@ -127,12 +143,13 @@ impl Stall {
         if !gaps.is_empty() {
             return gaps;
         }
-        let unproven = self.unproven.first_key_value().map(|(from, until)| {
+        let mut missing = Vec::new();
+        if let Some((from, until)) = self.unproven.first_key_value() {
             let expected = "a new block within `max_stall`, or responses that prove a stall";
             let duration = format_duration(until.since(*from));
             let observed = format!("no node reported a new block for {duration}, and too few validators responded");
-            DraftFinding::new(FindingCode::EvidenceGap, *from, expected, observed)
-        });
-        whole_network(unproven.into_iter().collect::<Vec<_>>())
+            missing.push(DraftFinding::new(FindingCode::EvidenceGap, *from, expected, observed));
+        }
+        whole_network(missing)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
-use trialnet_model::{Action, Condition, Step};
+use trialnet_model::{Action, Condition};
 
 use crate::check::{Check, CheckId};
 use crate::findings::DraftFinding;
@@ -13,7 +13,6 @@ use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
 use crate::view::change::Change;
 use crate::view::nodes::NodeId;
-use crate::view::txs::TxTrack;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transactions {
@@ -43,7 +42,10 @@ impl Check for Transactions {
                     );
                     ledger.report(view, CheckId::TRANSACTIONS, draft.on_node(node_id).at_height(height));
                 }
-                if let Some(draft) = find_failure(view, id).filter(|draft| !ledger.findings().has_same(draft)) {
+                // Every node reports the same failure, which is no repetition.
+                if let Some(draft) = find_failure(view, id)
+                    && !ledger.findings().has_same(&draft)
+                {
                     ledger.report_on_run(view, draft);
                 }
             }
@@ -60,6 +62,7 @@ impl Check for Transactions {
                 self.confirmed = self.confirmed.saturating_add(*confirmed);
                 self.pruned = self.pruned.saturating_add(*pruned);
                 let data = view.nodes[node_id].data();
+                // A node need not have the transactions of the heights that a step has removed.
                 let lost: Vec<_> = lost.iter().filter(|(_, height)| !data.is_withdrawn(*height)).collect();
                 if let Some((hash, height)) = lost.first() {
                     let expected = format!("transaction {hash} of \"{id}\" stays committed at height {height}");
@@ -81,51 +84,55 @@ impl Check for Transactions {
         if self.audited.is_empty() && view.txs.by_id().values().all(|tx| tx.committed().is_empty()) {
             return Vec::new();
         }
-        let obligation = |node_id: NodeId| {
-            let is_unaudited = |(id, tx): &(&String, &TxTrack)| {
-                tx.committed().contains_key(&node_id) && !self.audited.contains(&((*id).clone(), node_id))
-            };
-            if let Some(reason) = view.faults.why_left_down(&view.nodes, node_id) {
-                Obligation::Waived(reason)
-            } else if view.run.auditing().is_none() {
-                Obligation::Unchecked(None)
-            } else if let Some(draft) = self.unanswered.iter().find(|draft| draft.node == Some(node_id)) {
-                Obligation::unchecked(draft.clone())
-            } else if let Some((id, _)) = view.txs.by_id().iter().find(is_unaudited) {
-                Obligation::unchecked(unanswered_draft(view, id, node_id, 1))
-            } else if self.confirming.contains(&node_id) {
-                Obligation::Evaluated
-            } else if view.nodes[node_id].data().has_withdrawn() {
-                Obligation::waived("a step has removed its data")
-            } else if self.pruned > 0 {
-                Obligation::waived("the node has pruned the transactions, or no longer indexes them")
-            } else {
-                Obligation::Evaluated
-            }
-        };
         let mut extent = format!("{} looked up again", trialnet_model::count(self.confirmed, "commit"));
         if self.pruned > 0 {
             extent = format!("{extent} ({} more pruned or no longer indexed)", self.pruned);
         }
+        let mut obligations = each_node(view, |node| self.obligation_of(view, node));
         // The transactions of a load are looked up only on the nodes that they were sent to.
-        let has_commits = |node_id: NodeId| {
-            self.audited.iter().any(|(_, node)| *node == node_id)
-                || view
-                    .txs
-                    .by_id()
-                    .values()
-                    .any(|tx| tx.committed().contains_key(&node_id))
-        };
-        let mut obligations = each_node(view, obligation);
-        obligations.retain(|(node, _)| node.is_some_and(has_commits));
+        obligations.retain(|(node, _)| node.is_some_and(|node| self.has_commits(view, node)));
         vec![Obligations::new(CheckId::TRANSACTIONS, obligations).with_extent(extent)]
+    }
+}
+
+impl Transactions {
+    /// Whether `node` has reported any commit, or was asked for one in the audit.
+    fn has_commits(&self, view: &View, node: NodeId) -> bool {
+        self.audited.iter().any(|(_, audited)| *audited == node)
+            || view.txs.by_id().values().any(|tx| tx.committed().contains_key(&node))
+    }
+
+    fn obligation_of(&self, view: &View, node: NodeId) -> Obligation {
+        if let Some(reason) = view.faults.why_left_down(&view.nodes, node) {
+            return Obligation::Waived(reason);
+        }
+        if view.run.auditing().is_none() {
+            return Obligation::Unchecked(None);
+        }
+        if let Some(draft) = self.unanswered.iter().find(|draft| draft.node == Some(node)) {
+            return Obligation::unchecked(draft.clone());
+        }
+        for (id, tx) in view.txs.by_id() {
+            if tx.committed().contains_key(&node) && !self.audited.contains(&(id.clone(), node)) {
+                return Obligation::unchecked(unanswered_draft(view, id, node, 1));
+            }
+        }
+        if self.confirming.contains(&node) {
+            Obligation::Evaluated
+        } else if view.nodes[node].data().has_withdrawn() {
+            Obligation::waived("a step has removed its data")
+        } else if self.pruned > 0 {
+            Obligation::waived("the node has pruned the transactions, or no longer indexes them")
+        } else {
+            Obligation::Evaluated
+        }
     }
 }
 
 fn unanswered_draft(view: &View, id: &str, node: NodeId, count: u64) -> DraftFinding {
     let expected = format!("a second lookup of each committed transaction of \"{id}\"");
     let observed = format!("the node did not answer {count} of the lookups, or a restart has emptied its index");
-    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed).on_node(node)
+    DraftFinding::not_evaluated(view, expected, observed).on_node(node)
 }
 
 /// Returns the finding for the `tx` step `id` if its transaction failed in its block, unless an `expect.tx` step will
@@ -134,23 +141,17 @@ fn find_failure(view: &View, id: &str) -> Option<DraftFinding> {
     let tx = view.txs.by_id().get(id)?;
     let observed = tx.failure()?;
     let condition = Condition::Tx { of: id.to_owned() };
-    let will_report = |step: &Step| {
+    let steps = &view.run.plan().steps;
+    let will_be_reported = steps.iter().any(|step| {
         matches!(&step.action, Action::Expect(expect) if expect.condition == condition)
             && view.steps[step.index].ended().is_none()
-    };
-    let sends = |step: &Step| matches!(&step.action, Action::Tx(tx) if tx.id == id);
-    let steps = &view.run.plan().steps;
+    });
+    if will_be_reported {
+        return None;
+    }
     let step = steps
         .iter()
-        .position(sends)
-        .filter(|_| !steps.iter().any(will_report))?;
-    Some(
-        DraftFinding::new(
-            FindingCode::ExpectTx,
-            view.run.now(),
-            format!("transaction \"{id}\" succeeds"),
-            observed,
-        )
-        .in_step(step),
-    )
+        .position(|step| matches!(&step.action, Action::Tx(tx) if tx.id == id))?;
+    let expected = format!("transaction \"{id}\" succeeds");
+    Some(DraftFinding::new(FindingCode::ExpectTx, view.run.now(), expected, observed).in_step(step))
 }

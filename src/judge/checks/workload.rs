@@ -41,12 +41,10 @@ impl Check for Workloads {
         };
         let history = self.0.entry(id.clone()).or_default();
         for event in events {
-            match (history.apply(view, event), event) {
-                (Some(draft), _) => drop(ledger.report(view, WORKLOAD, draft)),
-                (None, WorkloadEvent::ReadBack { node, .. } | WorkloadEvent::Balances(node, _)) => {
-                    ledger.record(view, WORKLOAD, view.nodes.id_of(node), Evaluation::Fine);
-                }
-                (None, _) => {}
+            if let Some(draft) = history.apply(view, event) {
+                ledger.report(view, WORKLOAD, draft);
+            } else if let WorkloadEvent::ReadBack { node, .. } | WorkloadEvent::Balances(node, _) = event {
+                ledger.record(view, WORKLOAD, view.nodes.id_of(node), Evaluation::Fine);
             }
         }
     }
@@ -67,12 +65,18 @@ impl History {
     fn apply(&mut self, view: &View, event: &WorkloadEvent) -> Option<DraftFinding> {
         match event {
             WorkloadEvent::Sent(_, _, submission) => *self.submissions.entry(*submission).or_default() += 1,
-            WorkloadEvent::Acknowledged(operation, node) => drop(self.acknowledged.insert(*operation, node.clone())),
-            WorkloadEvent::Unread(node, reason) => drop(self.unread.insert(node.clone(), reason.clone())),
+            WorkloadEvent::Acknowledged(operation, node) => {
+                self.acknowledged.insert(*operation, node.clone());
+            }
+            WorkloadEvent::Unread(node, reason) => {
+                self.unread.insert(node.clone(), reason.clone());
+            }
             WorkloadEvent::NothingCommitted(rejection) => {
                 let timeout = view.run.plan().timeouts.settle;
                 let mut observed = self.describe();
-                observed.extend(rejection.iter().map(|reason| format!("; {reason}")));
+                if let Some(reason) = rejection {
+                    observed = format!("{observed}; {reason}");
+                }
                 let expected = "the chain commits an operation of the checked load after the last step";
                 let draft = DraftFinding::new(
                     FindingCode::ExpectLoad,
@@ -84,15 +88,13 @@ impl History {
             }
             WorkloadEvent::ReadBack { node, lost } => {
                 self.audited.insert(node.clone());
-                let writes = count(self.acknowledged.len(), "acknowledged write");
-                let observed = format!(
-                    "{} of {writes} missing or changed, such as {}",
-                    lost.len(),
-                    lost.first()?
-                );
-                let expected = "the node returns every acknowledged write";
-                let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
-                return Some(draft.on_node(view.nodes.id_of(node)));
+                if let Some(example) = lost.first() {
+                    let writes = count(self.acknowledged.len(), "acknowledged write");
+                    let observed = format!("{} of {writes} missing or changed, such as {example}", lost.len());
+                    let expected = "the node returns every acknowledged write";
+                    let draft = DraftFinding::new(FindingCode::SafetyTxLost, view.run.now(), expected, observed);
+                    return Some(draft.on_node(view.nodes.id_of(node)));
+                }
             }
             WorkloadEvent::Ledger { height, executions } => {
                 self.ledger = Some((*height, executions.clone()));
@@ -124,10 +126,10 @@ impl History {
             let draft = DraftFinding::new(FindingCode::SafetyDoubleSpend, view.run.now(), expected, observed);
             return Some(draft.at_height(execution.height));
         }
-        self.acknowledged.iter().find_map(|(operation, node)| {
+        for (operation, node) in &self.acknowledged {
             let Operation { client, number, .. } = *operation;
             let (code, observed) = match by_nonce.get(&(client, number)) {
-                Some(execution) if execution.operation == *operation => return None,
+                Some(execution) if execution.operation == *operation => continue,
                 Some(_) => (
                     FindingCode::SafetyDoubleSpend,
                     "the final chain has the other transfer with that nonce",
@@ -138,52 +140,50 @@ impl History {
                 ),
             };
             let expected = format!("transfer {number} of client {client} stays committed, as {node} reported");
-            Some(DraftFinding::new(code, view.run.now(), expected, observed).on_node(view.nodes.id_of(node)))
-        })
+            return Some(DraftFinding::new(code, view.run.now(), expected, observed).on_node(view.nodes.id_of(node)));
+        }
+        None
     }
 
     fn check_balances(&mut self, view: &View, node: &NodeName, changes: &[BalanceChange]) -> Option<DraftFinding> {
         let (height, executions) = self.ledger.as_ref()?;
         self.audited.insert(node.clone());
-        let (expected, change) = changes
-            .iter()
-            .find_map(|change| Some((find_mismatch(executions, change)?, change)))
-            .or_else(|| {
-                // The ledger allows a range of fees, but all nodes must have charged the same.
-                let (first, reference) = self.reference.get_or_insert_with(|| (node.clone(), changes.to_vec()));
-                let (other, change) = reference.iter().zip(changes).find(|(other, change)| other != change)?;
-                Some((
-                    format!("client {} has spent {}, as on {first}", other.client, other.spent.0),
-                    change,
-                ))
-            })?;
-        let observed = format!("{} spent and {} received", change.spent.0, change.received.0);
-        let draft = DraftFinding::new(FindingCode::SafetyBalance, view.run.now(), expected, observed);
-        Some(draft.on_node(view.nodes.id_of(node)).at_height(*height))
+        for change in changes {
+            if let Some(expected) = find_mismatch(executions, change) {
+                return Some(balance_draft(view, node, expected, change).at_height(*height));
+            }
+        }
+        // The ledger allows a range of fees, but all nodes must have charged the same.
+        let (first, reference) = self.reference.get_or_insert_with(|| (node.clone(), changes.to_vec()));
+        let (other, change) = reference.iter().zip(changes).find(|(other, change)| other != change)?;
+        let expected = format!("client {} has spent {}, as on {first}", other.client, other.spent.0);
+        Some(balance_draft(view, node, expected, change).at_height(*height))
     }
 
     fn obligations(&self, view: &View) -> Obligations {
-        let obligation = |node_id: NodeId| {
-            let node = view.nodes[node_id].name();
-            if self.audited.contains(node) && !self.acknowledged.is_empty() && !self.unread.contains_key(&None) {
-                Obligation::Evaluated
-            } else if let Some(reason) = view.faults.why_left_down(&view.nodes, node_id) {
-                Obligation::Waived(reason)
-            } else if view.run.auditing().is_none() {
-                Obligation::Unchecked(None)
-            } else if !self.audited.is_empty() && view.quorum.liveness().disconnected.contains(&node_id) {
-                Obligation::waived("the node cannot follow the chain")
-            } else {
-                let reason = self.unread.get(&Some(node.clone())).or(self.unread.get(&None));
-                let observed = reason.map_or("the audit did not read this node", String::as_str);
-                let expected = "the node's state after the checked load";
-                Obligation::unchecked(
-                    DraftFinding::new(FindingCode::EvidenceNotEvaluated, view.run.now(), expected, observed)
-                        .on_node(node_id),
-                )
-            }
-        };
-        Obligations::new(WORKLOAD, each_node(view, obligation)).with_extent(self.describe())
+        let list = each_node(view, |node| self.obligation_of(view, node));
+        Obligations::new(WORKLOAD, list).with_extent(self.describe())
+    }
+
+    fn obligation_of(&self, view: &View, node_id: NodeId) -> Obligation {
+        let node = view.nodes[node_id].name();
+        // Without an acknowledged operation, a read has nothing to confirm.
+        if self.audited.contains(node) && !self.acknowledged.is_empty() && !self.unread.contains_key(&None) {
+            return Obligation::Evaluated;
+        }
+        if let Some(reason) = view.faults.why_left_down(&view.nodes, node_id) {
+            return Obligation::Waived(reason);
+        }
+        if view.run.auditing().is_none() {
+            return Obligation::Unchecked(None);
+        }
+        if !self.audited.is_empty() && view.quorum.liveness().disconnected.contains(&node_id) {
+            return Obligation::waived("the node cannot follow the chain");
+        }
+        let reason = self.unread.get(&Some(node.clone())).or(self.unread.get(&None));
+        let observed = reason.map_or("the audit did not read this node", String::as_str);
+        let expected = "the node's state after the checked load";
+        Obligation::unchecked(DraftFinding::not_evaluated(view, expected, observed).on_node(node_id))
     }
 
     fn describe(&self) -> String {
@@ -194,23 +194,26 @@ impl History {
     }
 }
 
+fn balance_draft(view: &View, node: &NodeName, expected: String, change: &BalanceChange) -> DraftFinding {
+    let observed = format!("{} spent and {} received", change.spent.0, change.received.0);
+    DraftFinding::new(FindingCode::SafetyBalance, view.run.now(), expected, observed).on_node(view.nodes.id_of(node))
+}
+
 /// Returns the change that `executions` cause, as text, if `change` differs from it.
 fn find_mismatch(executions: &[Execution], change: &BalanceChange) -> Option<String> {
-    let own = || {
-        executions
-            .iter()
-            .filter(|execution| execution.operation.client == change.client)
-    };
-    let paid: i128 = own()
-        .filter(|execution| execution.succeeded)
-        .map(|execution| i128::from(execution.operation.amount))
-        .sum();
-    let least = own()
-        .map(|execution| execution.fee.0.0)
-        .fold(paid, i128::saturating_add);
-    let most = own()
-        .map(|execution| execution.fee.1.0)
-        .fold(paid, i128::saturating_add);
+    let own = executions
+        .iter()
+        .filter(|execution| execution.operation.client == change.client);
+    let succeeded = own.clone().filter(|execution| execution.succeeded);
+    let paid: i128 = succeeded.map(|execution| i128::from(execution.operation.amount)).sum();
+    let mut least = paid;
+    let mut most = paid;
+    // A failed transfer costs its fee too.
+    for execution in own {
+        let (lowest_fee, highest_fee) = &execution.fee;
+        least = least.saturating_add(lowest_fee.0);
+        most = most.saturating_add(highest_fee.0);
+    }
     if change.received.0 == paid && (least..=most).contains(&change.spent.0) {
         return None;
     }

@@ -28,5 +28,8 @@ pub(crate) fn find_failed_execution(view: &View, record: &Record) -> Option<Node
     let has_disk_fault = view.faults.iter().any(|tracked| {
         tracked.impact().blocks_writes() && tracked.applies_to(node) && tracked.may_be_in_effect(view.run.now())
     });
-    (view.run.ready().is_some() && !has_responded && !has_disk_fault).then_some(node)
+    if view.run.ready().is_none() || has_responded || has_disk_fault {
+        return None;
+    }
+    Some(node)
 }

@@ -19,41 +19,51 @@ pub(super) fn find_late_restart(view: &View, draft: &DraftFinding) -> Option<Exc
     let Symptom::MissedDeadline { since, timeout } = draft.symptom else {
         return None;
     };
-    let excuse_of = |tracked: &FaultTrack, target: NodeId| {
-        let from = tracked.restart_wait_began()?.max(since);
-        let until = tracked.restarted().get(&target).copied().or(tracked.revert_verified());
-        let waited = until.unwrap_or(view.run.now()).since(from);
-        let was_down_throughout = until.is_none() && tracked.verified()? <= since;
-        // Half, not a fifth as for starvation: a normal restart takes seconds, and must not excuse a failure.
-        let is_late = was_down_throughout || waited * 2 > timeout;
-
-        let (name, id, waited) = (view.nodes[target].name(), &tracked.fault().id, format_duration(waited));
-        (is_late && depends_on_target(view, draft, tracked, target, from)).then(|| Excuse {
-            cause: Cause::LateRestart,
-            description: format!("{name} waited {waited} for Kubernetes to restart it after \"{id}\""),
-            nodes: vec![target],
-            from,
-            until,
-        })
-    };
-    view.faults
-        .iter()
-        .find_map(|tracked| tracked.targets().iter().find_map(|target| excuse_of(tracked, *target)))
+    for tracked in view.faults.iter() {
+        let Some(wait_began) = tracked.restart_wait_began() else {
+            continue;
+        };
+        let from = wait_began.max(since);
+        for &target in tracked.targets().iter() {
+            let until = tracked.restarted().get(&target).copied().or(tracked.revert_verified());
+            // Nothing shows that the target of an unverified fault is down.
+            if until.is_none() && tracked.verified().is_none() {
+                continue;
+            }
+            let waited = until.unwrap_or(view.run.now()).since(from);
+            let was_down_throughout = until.is_none() && tracked.verified().is_some_and(|at| at <= since);
+            // Half, not a fifth as for starvation: a normal restart takes seconds, and must not excuse a failure.
+            let is_late = was_down_throughout || waited * 2 > timeout;
+            if is_late && depends_on_target(view, draft, tracked, target, from) {
+                let description = format!(
+                    "{} waited {} for Kubernetes to restart it after \"{}\"",
+                    view.nodes[target].name(),
+                    format_duration(waited),
+                    tracked.fault().id
+                );
+                return Some(Excuse {
+                    cause: Cause::LateRestart,
+                    description,
+                    nodes: vec![target],
+                    from,
+                    until,
+                });
+            }
+        }
+    }
+    None
 }
 
 /// Whether the absence of `target` from the time `from` on can have caused the finding.
 fn depends_on_target(view: &View, draft: &DraftFinding, tracked: &FaultTrack, target: NodeId, from: Ms) -> bool {
     let mut affected = tracked.dependents().iter().copied().chain([target]);
     let had_quorum = view.quorum.liveness().live_since.is_some_and(|live| live <= from);
-    let lost_quorum = !had_quorum
-        && affected
-            .clone()
-            .any(|node_id| view.chain.power(&view.nodes, node_id) > 0);
+    let affects_validator = affected.clone().any(|node| view.chain.power(&view.nodes, node) > 0);
+    let lost_quorum = !had_quorum && affects_validator;
+    let Some(node) = draft.node else {
+        return lost_quorum;
+    };
     // A node needs no quorum to respond or to exit.
-    let needs_quorum =
-        |node: NodeId| draft.code.dependency() != Dependency::Node && view.nodes[node].polls().rpc_failure().is_none();
-    match draft.node {
-        None => lost_quorum,
-        Some(node) => affected.any(|node_id| node_id == node) || lost_quorum && needs_quorum(node),
-    }
+    let needs_quorum = draft.code.dependency() != Dependency::Node && view.nodes[node].polls().rpc_failure().is_none();
+    affected.any(|other| other == node) || (lost_quorum && needs_quorum)
 }

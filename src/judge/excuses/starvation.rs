@@ -14,7 +14,6 @@ use trialnet_model::record::{CpuWait, NodeEvent, Record};
 use crate::excuses::{Cause, Excuse};
 use crate::findings::{DraftFinding, Symptom};
 use crate::view::View;
-use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;
 
 /// How many late polls, and how many waits of each node, the judge remembers.
@@ -76,11 +75,11 @@ impl Starvation {
     /// Notes that `node_id` has just waited for a CPU, unless it is a service or a fault is meant to cause that.
     fn add_wait(&mut self, view: &View, node_id: NodeId, component: &str, wait: CpuWait) {
         let from = view.run.now().since(wait.waited);
-        let stresses = |tracked: &FaultTrack| {
+        let is_stressed = view.faults.iter().any(|tracked| {
             let was_active = tracked.is_declared() || tracked.revert_verified() > Some(from);
             tracked.impact().consumes_cpu() && was_active && tracked.targets().contains(&node_id)
-        };
-        if view.nodes.is_service(node_id) || view.faults.iter().any(stresses) {
+        });
+        if view.nodes.is_service(node_id) || is_stressed {
             return;
         }
         let node = self.nodes.entry(node_id).or_default();
@@ -139,36 +138,32 @@ impl Starvation {
             | Dependency::Recovery
             | Dependency::Services => false,
         };
-        let is_involved =
-            |node: NodeId| draft.node == Some(node) || !is_local && view.chain.power(&view.nodes, node) > 0;
-        let is_starved =
-            |node: &NodeId| is_involved(*node) && self.nodes[node].is_starved(view, *node, since, draft.symptom);
-        let nodes: Vec<_> = self
-            .nodes
-            .keys()
-            .copied()
-            .filter(|node| !view.nodes.is_service(*node))
-            .filter(is_starved)
-            .collect();
+        let mut nodes = Vec::new();
+        for (&node, waits) in &self.nodes {
+            if view.nodes.is_service(node) {
+                continue;
+            }
+            let is_involved = draft.node == Some(node) || (!is_local && view.chain.power(&view.nodes, node) > 0);
+            if is_involved && waits.is_starved(view, node, since, draft.symptom) {
+                nodes.push(node);
+            }
+        }
         let period = view.run.now().since(since);
         let waited = self.sum_waits(&nodes, since, view.run.now());
-        let (description, nodes) = if waited > tolerable_delay(period) {
-            (
-                format!(
-                    "nodes were starved of CPU for {} of {}",
-                    format_duration(waited),
-                    format_duration(period)
-                ),
-                nodes,
+        let description = if waited > tolerable_delay(period) {
+            format!(
+                "nodes were starved of CPU for {} of {}",
+                format_duration(waited),
+                format_duration(period)
             )
+        } else if let Some(late) = self.longest_poll_delay(since)
+            && late > tolerable_delay(timeout)
+        {
+            // This was measured on the host, so the excuse names no node.
+            nodes.clear();
+            format!("trialnet's polls were up to {} late", format_duration(late))
         } else {
-            let late = self
-                .longest_poll_delay(since)
-                .filter(|by| *by > tolerable_delay(timeout))?;
-            (
-                format!("trialnet's polls were up to {} late", format_duration(late)),
-                Vec::new(),
-            )
+            return None;
         };
         Some(Excuse {
             cause: Cause::Starvation,
@@ -201,28 +196,32 @@ impl NodeWaits {
         let used: u64 = waits.iter().map(|wait| wait.used.0).sum();
         let cost = self.block_costs.values().copied().reduce(|sum, cost| sum + cost);
         let spins = cost.is_some_and(|cost| used / blocks.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR));
-        let is_caught_up = node.polls().rpc_failure().is_none()
-            && view.chain.quorum_height().saturating_sub(node.polls().max_height())
-                <= view.run.plan().invariants.max_lag;
         let period = view.run.now().since(since);
-        let gained = view
-            .chain
-            .quorum_height()
-            .saturating_sub(view.chain.quorum_height_at(since));
-        let productive = Ms(view.run.plan().network.block_time.0.saturating_mul(gained));
-        // Slots follow the clock, so starved validators still build blocks while their votes are too late to count.
-        let misses_votes = view
-            .run
-            .plan()
-            .network
-            .epoch()
-            .is_some_and(|epoch| view.run.now().since(view.chain.finalized_grew()) > epoch);
-        let keeps_pace = is_caught_up && !misses_votes && period.since(productive) <= tolerable_delay(period);
         // Early in a run, the cost per block includes the node's start, and is too high to show a livelock.
         let is_early = self.blocks_since_start(view, node_id) < WARM_UP_BLOCKS;
         let is_busy_without_blocks = is_early && blocks == 0 && Ms(used) > tolerable_delay(period);
-        !spins && !is_busy_without_blocks && !keeps_pace
+        !spins && !is_busy_without_blocks && !keeps_pace(view, node_id, since)
     }
+}
+
+/// Whether `node` follows the chain, and the chain has made blocks at nearly its normal pace after `since`.
+fn keeps_pace(view: &View, node: NodeId, since: Ms) -> bool {
+    let plan = view.run.plan();
+    let polls = view.nodes[node].polls();
+    let height = view.chain.quorum_height();
+    if polls.rpc_failure().is_some() || height.saturating_sub(polls.max_height()) > plan.invariants.max_lag {
+        return false;
+    }
+    // Slots follow the clock, so starved validators still build blocks while their votes are too late to count.
+    if let Some(epoch) = plan.network.epoch()
+        && view.run.now().since(view.chain.finalized_grew()) > epoch
+    {
+        return false;
+    }
+    let period = view.run.now().since(since);
+    let gained = height.saturating_sub(view.chain.quorum_height_at(since));
+    let lost = period.since(plan.network.block_time * gained);
+    lost <= tolerable_delay(period)
 }
 
 /// Returns how much of `timeout` may be lost to an overloaded host before its expiry is not blamed on the chain.

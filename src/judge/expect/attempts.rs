@@ -11,6 +11,7 @@ use trialnet_model::record::reading::Predicate;
 use trialnet_model::{Expect, Window};
 
 use crate::condition_state::ConditionState;
+use crate::expect::define::define;
 use crate::expect::rule::Decision;
 use crate::expect::window::{Missing, Observation, Source};
 use crate::findings::Symptom;
@@ -48,7 +49,7 @@ impl Attempts {
     }
 
     pub(super) fn of_packet(step: usize, expect: &Expect, state: PacketState) -> Self {
-        let (code, mut expected) = super::conditions::define(&expect.condition);
+        let (code, mut expected) = define(&expect.condition);
         if let Window::Within(time) = expect.window {
             expected = format!("{expected} within {time}");
         }
@@ -95,11 +96,10 @@ impl Source for Attempts {
                 reading,
                 observed,
             } if *step == self.step => {
-                let holds = self
-                    .predicate
-                    .as_ref()
-                    .zip(reading.value())
-                    .and_then(|(predicate, value)| predicate.test(value));
+                let holds = match (&self.predicate, reading.value()) {
+                    (Some(predicate), Some(value)) => predicate.test(value),
+                    _ => None,
+                };
                 let observation = Observation {
                     sent: view.run.now().since(*took),
                     received: view.run.now(),
@@ -121,6 +121,7 @@ impl Source for Attempts {
 
     fn explain_missing(&self, _: &View, _: Subject) -> Missing {
         match self.code {
+            // The command has begun, and has not ended in time.
             FindingCode::ExpectCommand if self.predicate.is_some() => Missing::OwnFailure,
             _ => Missing::Unexplained,
         }
@@ -144,16 +145,17 @@ impl Source for Attempts {
         self.timeout * 2 + MAX_GAP
     }
 
-    fn fail(&self, _: &View, _: Subject, _: String, symptom: Symptom) -> Decision {
+    fn fail(&self, _: &View, _: Subject, _: String, mut symptom: Symptom) -> Decision {
         // A command can fail on a full disk, or time out on a busy host.
-        let symptom = match &self.last {
-            _ if symptom != Symptom::WrongValue || self.code != FindingCode::ExpectCommand => symptom,
-            Some((last, _)) if last.received.since(last.sent) >= self.timeout => Symptom::MissedDeadline {
-                since: last.sent,
-                timeout: self.timeout,
-            },
-            _ => Symptom::Error,
-        };
+        if self.code == FindingCode::ExpectCommand && symptom == Symptom::WrongValue {
+            symptom = match &self.last {
+                Some((last, _)) if last.received.since(last.sent) >= self.timeout => Symptom::MissedDeadline {
+                    since: last.sent,
+                    timeout: self.timeout,
+                },
+                _ => Symptom::Error,
+            };
+        }
         Decision::Failed {
             node: None,
             when: String::new(),

@@ -3,74 +3,29 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
-use trialnet_model::duration::format_duration;
-use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::record::load::LoadGoal;
-use trialnet_model::record::{BalancesResult, Record, RpcFailure};
+use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::series::BuiltinSeries;
-use trialnet_model::{Condition, Expect, ExpectScope, Ms, NodeName, SyncMode, Window, quorum};
+use trialnet_model::{Condition, Expect, ExpectScope, LogPattern, Ms, NodeName, Window};
 
 use crate::condition_state::ConditionState;
+use crate::expect::balances::Balances;
+use crate::expect::checked_nodes::checked_nodes;
+use crate::expect::define::define;
 use crate::expect::metrics::Comparison;
 use crate::expect::periods::Periods;
+use crate::expect::progress::{describe_finality, describe_progress};
 use crate::expect::readings::{Occurrence, Readings, predicate_of, tested_at_end};
 use crate::expect::rule::Decision;
-use crate::expect::series::{self, SeriesFeed};
+use crate::expect::series::SeriesFeed;
 use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, met_after_fault};
 use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::Subject;
 use crate::text::join_list;
 use crate::view::View;
-use crate::view::fault_scope::FaultScope;
-use crate::view::faults::FaultId;
-use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::{NodeId, NodeTrack};
 
 /// How long before a deadline a node may last have been polled for the result to count as its state at the deadline.
 const POLL_TOLERANCE: Ms = Ms(600);
-
-/// Returns the finding code to use if this condition is not met, and a description of the condition.
-pub(crate) fn define(condition: &Condition) -> (FindingCode, String) {
-    match condition {
-        Condition::Progress { blocks } => (FindingCode::ExpectProgress, format!("{blocks} more blocks")),
-        Condition::Finality(finality) => (FindingCode::ExpectFinality, finality.to_string()),
-        Condition::Halt { of } => (FindingCode::ExpectHalt, format!("no new blocks during \"{of}\"")),
-        Condition::Recovery { of } => (FindingCode::ExpectRecovery, format!("recovery from \"{of}\"")),
-        Condition::Log(pattern) => (FindingCode::ExpectLog, format!("a log line with \"{pattern}\"")),
-        Condition::Response(query, test) => (FindingCode::ExpectRpc, format!("{query} {test}")),
-        Condition::Series(condition) => (series::finding_code(condition), condition.to_string()),
-        Condition::Tx { of } => (
-            FindingCode::ExpectTx,
-            format!("transaction \"{of}\" committed on every node"),
-        ),
-        Condition::Evidence { against } => (
-            FindingCode::ExpectEvidence,
-            format!("evidence against {}", against.join(", ")),
-        ),
-        Condition::Load {
-            goal: goal @ LoadGoal::Throughput(_),
-            ..
-        } => (FindingCode::ExpectThroughput, goal.to_string()),
-        Condition::Load { goal, .. } => (FindingCode::ExpectLatency, goal.to_string()),
-        Condition::Packet { of, state } => (
-            FindingCode::ExpectPacket,
-            format!("the packet of \"{of}\" is {}", state.as_str()),
-        ),
-        Condition::Balances => (
-            FindingCode::ExpectBalances,
-            "balances sum to the total supply on every node".into(),
-        ),
-        _ => {
-            let comparison = Comparison::of(condition).expect("all other conditions are comparisons");
-            (comparison.metric.code, comparison.describe())
-        }
-    }
-}
-
-/// Describes the condition of an expectation.
-pub(crate) fn describe_condition(expect: &Expect) -> String {
-    define(&expect.condition).1
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct NodeCondition {
@@ -81,8 +36,7 @@ pub(super) struct NodeCondition {
     periods: Periods,
     /// The source of the readings of a built-in series. The engine polls the others.
     feed: Option<SeriesFeed>,
-    /// For an `expect.balances`, by node: the height that was read, and the sum of balances and total supply.
-    balances: BTreeMap<NodeId, (u64, BalancesResult)>,
+    balances: Balances,
 }
 
 impl Source for NodeCondition {
@@ -114,14 +68,14 @@ impl Source for NodeCondition {
                 height,
                 result,
             } if *step == self.step => {
-                self.balances.extend(
-                    view.nodes
-                        .id_of(node)
-                        .map(|node_id| (node_id, (*height, result.clone()))),
-                );
+                if let Some(node_id) = view.nodes.id_of(node) {
+                    self.balances.add(node_id, *height, result.clone());
+                }
             }
+            // These records can change which nodes are under a fault.
             Record::Step { .. } | Record::Fault { .. } | Record::Tick
-                if let (Some(_), Window::For(window)) = (tested_at_end(&self.expect), self.expect.window) =>
+                if tested_at_end(&self.expect).is_some()
+                    && let Window::For(window) = self.expect.window =>
             {
                 let checked = checked_nodes(view, &self.expect);
                 self.periods
@@ -145,30 +99,20 @@ impl Source for NodeCondition {
     }
 
     fn read(&self, view: &View, subject: Subject) -> Option<Observation> {
+        if self.expect.scope() == ExpectScope::Network {
+            return self.read_network(view, subject);
+        }
         match subject {
-            _ if self.expect.scope() == ExpectScope::Network => self.read_network(view, subject),
             Some(node) => self.read_node(view, node),
-            None => {
-                let all: Vec<_> = checked_nodes(view, &self.expect)
-                    .into_iter()
-                    .map(|node| self.read_node(view, node))
-                    .collect();
-                let holding = all
-                    .iter()
-                    .flatten()
-                    .find(|observation| observation.truth == ConditionState::Holds);
-                holding
-                    .copied()
-                    .or_else(|| all.into_iter().collect::<Option<Vec<_>>>()?.pop())
-            }
+            None => self.read_any_node(view),
         }
     }
 
     fn explain_missing(&self, view: &View, subject: Subject) -> Missing {
-        let nodes = subject.map_or_else(
-            || view.nodes.ids_where(|node_id| view.nodes[node_id].started()),
-            |node_id| vec![node_id],
-        );
+        let nodes = match subject {
+            Some(node_id) => vec![node_id],
+            None => view.nodes.ids_where(|node_id| view.nodes[node_id].started()),
+        };
         if self.is_history() {
             let gap = self.log_gaps(view).and_then(|gaps| {
                 nodes
@@ -219,12 +163,6 @@ impl Source for NodeCondition {
         let expect = &self.expect;
         let step = self.step;
         let nodes = checked_nodes(view, expect);
-        let each = |text: &dyn Fn(&NodeTrack, NodeId) -> String| {
-            if nodes.is_empty() {
-                return "no node to check: all are under a fault or not started; set `nodes` to choose them".to_owned();
-            }
-            join_list(nodes.iter().map(|node_id| text(&view.nodes[*node_id], *node_id)))
-        };
         match &expect.condition {
             Condition::Height(_) if expect.nodes.is_none() => {
                 format!(
@@ -233,64 +171,28 @@ impl Source for NodeCondition {
                     view.nodes.describe_heights()
                 )
             }
-            Condition::Height(_) => each(&|node, _| node.describe()),
+            Condition::Height(_) => describe_each(view, &nodes, NodeTrack::describe),
             Condition::Finality(_) => describe_finality(view, step, &nodes),
-            Condition::Progress { .. } if expect.nodes.is_some() => each(&|node, node_id| {
+            Condition::Progress { .. } if expect.nodes.is_some() => describe_each(view, &nodes, |node| {
                 let start = view.steps[step]
-                    .start_height_of(node_id)
+                    .start_height_of(node.id())
                     .unwrap_or(node.polls().max_height());
                 format!("{} (from {start})", node.describe())
             }),
-            Condition::Progress { .. } => {
-                let (track, quorum) = (&view.steps[step], view.chain.quorum_height());
-                let growth = match view.scopes.get(step) {
-                    Some(scope) => describe_scoped_progress(view, scope),
-                    None => format!("quorum height went from {} to {quorum}", track.start_height()),
-                };
-                format!("{growth}; {}", view.nodes.describe_heights())
-            }
-
+            Condition::Progress { .. } => describe_progress(view, step),
             Condition::Evidence { against } => view.double_signs.describe(&view.run, &view.chain, against),
-
             Condition::Log(pattern) => view
                 .logs
                 .describe(&view.run, &view.nodes, &view.steps, pattern, step, &nodes),
             Condition::Series(_) if expect.scope() == ExpectScope::Network => {
                 self.readings.describe(&expect.condition, None)
             }
-            Condition::Series(_) | Condition::Response(..) if !nodes.is_empty() => {
-                let invalid = nodes.iter().find_map(|node| {
-                    let detail =
-                        (view.nodes[*node].answers().invalid_responses()).get(&expect.condition.tested_query()?)?;
-                    Some(format!(
-                        "; invalid response from {}: {detail}",
-                        view.nodes[*node].name()
-                    ))
-                });
-                let ended = self.periods.ended().iter().filter_map(|(node, value)| {
-                    let value = tested_at_end(expect)?.format_value(value);
-                    Some(format!("; {} until its fault: {value}", view.nodes[*node].name()))
-                });
-                let remarks: String = ended.chain(invalid).collect();
-                self.readings.describe_nodes(view, &expect.condition, &nodes) + &remarks
-            }
+            Condition::Series(_) | Condition::Response(..) if !nodes.is_empty() => self.describe_readings(view, &nodes),
             Condition::Tx { of } => view.txs.describe(&view.nodes, of, &nodes),
-            Condition::Balances => each(&|node, node_id| {
-                let balance = match self.balances.get(&node_id) {
-                    Some((height, BalancesResult::Known { sum, supply })) if sum == supply => {
-                        format!("{sum} at height {height}")
-                    }
-                    Some((height, BalancesResult::Known { sum, supply })) => {
-                        format!("{sum} at height {height}, but the total supply is {supply}")
-                    }
-                    Some((height, BalancesResult::Unknown { reason })) => {
-                        format!("unavailable at height {height}: {reason}")
-                    }
-                    None => "not reported yet".to_owned(),
-                };
-                format!("{}: {balance}", node.name())
+            Condition::Balances => describe_each(view, &nodes, |node| self.balances.describe(node)),
+            other => describe_each(view, &nodes, |node| {
+                Comparison::of(other).map_or_default(|comparison| comparison.metric.describe(view, node.id()))
             }),
-            other => each(&|_, node_id| Comparison::of(other).map_or_default(|of| of.metric.describe(view, node_id))),
         }
     }
 
@@ -300,20 +202,29 @@ impl Source for NodeCondition {
 
     fn may_pause(&self, view: &View, subject: Subject) -> bool {
         // The nodes that a `for` step names must respond throughout, even under a fault.
-        let must_respond = self.is_history() || self.expect.nodes.is_some() && self.expect.window != Window::Never;
-        let all_are_down = || {
-            view.nodes
+        let names_nodes = self.expect.nodes.is_some() && self.expect.window != Window::Never;
+        if self.is_history() || names_nodes {
+            return false;
+        }
+        match subject {
+            Some(node) => view.exemptions().of_rpc(node).is_some(),
+            // Any node that responds could show the condition.
+            None => view
+                .nodes
                 .ids_where(|node| view.exemptions().of_rpc(node).is_none())
-                .is_empty()
-        };
-        !must_respond && subject.map_or_else(all_are_down, |node| view.exemptions().of_rpc(node).is_some())
+                .is_empty(),
+        }
     }
 
     fn conclude(&mut self, view: &View, when: String) -> Decision {
         if let Some(feed) = &self.feed {
             feed.add_unfinished_interval(view, &self.expect, &mut self.readings);
         }
-        let (Some(condition), Window::For(window)) = (tested_at_end(&self.expect), self.expect.window) else {
+        // Any other condition has been tested at each reading.
+        let Some(condition) = tested_at_end(&self.expect) else {
+            return Decision::Met;
+        };
+        let Window::For(window) = self.expect.window else {
             return Decision::Met;
         };
         let results = match self.expect.scope() {
@@ -332,17 +243,14 @@ impl Source for NodeCondition {
         if results.is_empty() {
             return Decision::Unobserved(None, "no node was without a fault for long enough".to_owned());
         }
-        let find = |wanted| {
-            results
-                .iter()
-                .find(|(_, result)| *result == wanted)
-                .map(|(subject, _)| *subject)
-        };
-        match (find(Some(false)), find(None)) {
-            (Some(subject), _) => self.fail(view, subject, when, Symptom::WrongValue),
-            (None, Some(subject)) => Decision::Unobserved(subject, "the series has too few values".to_owned()),
-            (None, None) => Decision::Met,
+        // A violation on one node counts, even if another lacks values.
+        if let Some((subject, _)) = results.iter().find(|(_, result)| *result == Some(false)) {
+            return self.fail(view, *subject, when, Symptom::WrongValue);
         }
+        if let Some((subject, _)) = results.iter().find(|(_, result)| result.is_none()) {
+            return Decision::Unobserved(*subject, "the series has too few values".to_owned());
+        }
+        Decision::Met
     }
 
     fn fail(&self, view: &View, subject: Subject, when: String, symptom: Symptom) -> Decision {
@@ -357,6 +265,7 @@ impl Source for NodeCondition {
             if !is_proven && let Some(node) = view.nodes.iter().find(|node| node.is_disconnected()) {
                 return Decision::Disconnected(node.id());
             }
+            // The blocks exist, but nothing shows whether they came before or after the end of the faults.
             let track = &view.steps[self.step];
             if let Condition::Progress { blocks } = self.expect.condition
                 && view.scopes.get(self.step).is_some()
@@ -366,31 +275,15 @@ impl Source for NodeCondition {
                 return met_after_fault(&when);
             }
         }
-        // An exit is not a value that the node reports, so an exhausted host can account for it.
-        let is_exit = matches!(self.expect.condition, Condition::Restarts(_)) && symptom == Symptom::WrongValue;
-        // Nor are the pace of the blocks and the timing of the votes, which suffer on a starved host.
-        let is_timing = self.expect.condition.builtin_series().is_some_and(|series| {
-            series.is_participation() || matches!(series, BuiltinSeries::BlockTime | BuiltinSeries::Round)
-        });
-        let symptom = match symptom {
-            _ if is_exit => Symptom::Error,
-            Symptom::WrongValue if is_timing => Symptom::TooSlow {
-                since: view.steps.began(&view.run, self.step),
-            },
-            other => other,
+        let node = if is_network || self.lacks_majority(view) {
+            None
+        } else {
+            subject
         };
-        // If nodes must agree and no value has the majority, no single node can be blamed.
-        let condition = &self.expect.condition;
-        let must_agree = predicate_of(condition).map_or(*condition == Condition::Balances, |predicate| predicate.same);
-        let is_wrong = |node_id: NodeId| {
-            self.read_node(view, node_id)
-                .is_some_and(|observation| observation.truth != ConditionState::Holds)
-        };
-        let is_shared = is_network || must_agree && checked_nodes(view, &self.expect).into_iter().all(is_wrong);
         Decision::Failed {
-            node: subject.filter(|_| !is_shared),
+            node,
             when,
-            symptom,
+            symptom: self.refine_symptom(view, symptom),
         }
     }
 }
@@ -403,8 +296,74 @@ impl NodeCondition {
             readings: Readings::default(),
             periods: Periods::default(),
             feed: (expect.condition.builtin_series()).map(|series| SeriesFeed::new(series, step)),
-            balances: BTreeMap::new(),
+            balances: Balances::default(),
         }
+    }
+
+    /// Returns the symptom of a failure, which depends on the condition if the window has only seen a wrong value.
+    fn refine_symptom(&self, view: &View, symptom: Symptom) -> Symptom {
+        if symptom != Symptom::WrongValue {
+            return symptom;
+        }
+        // An exit is not a value that the node reports, so an exhausted host can account for it.
+        if matches!(self.expect.condition, Condition::Restarts(_)) {
+            return Symptom::Error;
+        }
+        // Nor are the pace of the blocks and the timing of the votes, which suffer on a starved host.
+        if let Some(series) = self.expect.condition.builtin_series()
+            && (series.is_participation() || matches!(series, BuiltinSeries::BlockTime | BuiltinSeries::Round))
+        {
+            let since = view.steps.began(&view.run, self.step);
+            return Symptom::TooSlow { since };
+        }
+        symptom
+    }
+
+    /// Whether the nodes must agree on a value and none meets the condition, so that no single node can be blamed.
+    fn lacks_majority(&self, view: &View) -> bool {
+        let must_agree = match predicate_of(&self.expect.condition) {
+            Some(predicate) => predicate.same,
+            None => self.expect.condition == Condition::Balances,
+        };
+        must_agree
+            && checked_nodes(view, &self.expect).into_iter().all(|node| {
+                self.read_node(view, node)
+                    .is_some_and(|observation| observation.truth != ConditionState::Holds)
+            })
+    }
+
+    /// Describes the values of `nodes`, those of the nodes that a fault has taken out, and the first invalid response.
+    fn describe_readings(&self, view: &View, nodes: &[NodeId]) -> String {
+        let mut parts = vec![self.readings.describe_nodes(view, &self.expect.condition, nodes)];
+        if let Some(condition) = tested_at_end(&self.expect) {
+            for (node, value) in self.periods.ended() {
+                let value = condition.format_value(value);
+                parts.push(format!("{} until its fault: {value}", view.nodes[*node].name()));
+            }
+        }
+        if let Some(query) = self.expect.condition.tested_query() {
+            for node in nodes.iter().map(|node| &view.nodes[*node]) {
+                if let Some(detail) = node.answers().invalid_responses().get(&query) {
+                    parts.push(format!("invalid response from {}: {detail}", node.name()));
+                    break;
+                }
+            }
+        }
+        parts.join("; ")
+    }
+
+    /// Tests a condition that need hold on only one node. It fails only if every checked node was observed.
+    fn read_any_node(&self, view: &View) -> Option<Observation> {
+        let mut last = None;
+        let mut is_complete = true;
+        for node in checked_nodes(view, &self.expect) {
+            match self.read_node(view, node) {
+                Some(observation) if observation.truth == ConditionState::Holds => return Some(observation),
+                Some(observation) => last = Some(observation),
+                None => is_complete = false,
+            }
+        }
+        if is_complete { last } else { None }
     }
 
     /// Tests a condition of the network. It is as fresh as the last sample of `witness`, or of any node.
@@ -430,9 +389,10 @@ impl NodeCondition {
             Condition::Series(_) => (self.readings.read(None)).is_none_or(|last| last.truth == ConditionState::Holds),
             _ => return None,
         };
-        let nodes = witness.map_or(view.nodes.chain_nodes(), |node_id| {
-            std::slice::from_ref(&view.nodes[node_id])
-        });
+        let nodes = match witness {
+            Some(node_id) => std::slice::from_ref(&view.nodes[node_id]),
+            None => view.nodes.chain_nodes(),
+        };
         let samples = nodes
             .iter()
             .filter_map(|node| node.sample_since(view.steps.began(&view.run, self.step)));
@@ -442,177 +402,87 @@ impl NodeCondition {
     fn read_node(&self, view: &View, node: NodeId) -> Option<Observation> {
         let began = view.steps.began(&view.run, self.step);
         let sample = view.nodes[node].sample_since(began);
-        // The engine records each change of a commit, and the balances of one fixed height.
-        let current = |truth| Observation {
-            sent: view.run.now(),
-            received: view.run.now(),
-            truth,
-        };
+
         match &self.expect.condition {
             Condition::Progress { blocks } => {
                 let start = view.steps[self.step].start_height_of(node).unwrap_or(0);
                 sample.map(|last| Observation::of_sample(last, last.height.saturating_sub(start) >= *blocks))
             }
-            Condition::Finality(finality) => sample.map(|last| {
-                Observation::of_sample(
-                    last,
-                    view.steps
-                        .meets_finality(&view.run, &view.nodes, *finality, self.step, last.finalized),
-                )
-            }),
+            Condition::Finality(finality) => {
+                let last = sample?;
+                let holds = view
+                    .steps
+                    .meets_finality(&view.run, &view.nodes, *finality, self.step, last.finalized);
+                Some(Observation::of_sample(last, holds))
+            }
             Condition::Series(condition) if let Some(feed) = &self.feed => {
                 feed.read(view, condition, node, &self.readings)
             }
-            polled if let Some(predicate) = predicate_of(polled) => match predicate.same {
-                true => (self.readings).read_same(view.run.now(), node, &checked_nodes(view, &self.expect)),
-                false => self.readings.read(Some(node)),
-            },
-            Condition::Log(pattern) if view.logs.line(&view.steps, pattern, self.step, node).is_some() => {
-                Some(Observation {
-                    sent: began,
-                    ..current(ConditionState::Holds)
-                })
+            polled if let Some(predicate) = predicate_of(polled) => {
+                if predicate.same {
+                    (self.readings).read_same(view.run.now(), node, &checked_nodes(view, &self.expect))
+                } else {
+                    self.readings.read(Some(node))
+                }
             }
-            Condition::Log(_) => {
-                (!self.log_gaps(view)?.contains_key(view.nodes[node].name())).then(|| current(ConditionState::Fails))
+            Condition::Log(pattern) => self.read_log(view, pattern, node),
+            // The engine records each change of a commit, and the balances of one fixed height.
+            Condition::Tx { of } => Some(self.observe_now(view, view.txs.check(of, node)?)),
+            Condition::Balances => {
+                let truth = self.balances.check(node, &checked_nodes(view, &self.expect))?;
+                Some(self.observe_now(view, truth))
             }
-            Condition::Tx { of } => view
-                .txs
-                .check(of, node)
-                .map(|truth| self.backdate(view, current(truth))),
-            Condition::Balances => self
-                .check_balances(view, node)
-                .map(|truth| self.backdate(view, current(truth))),
             other => Comparison::of(other)?.read(view, &view.nodes[node], began),
         }
     }
 
-    /// Dates a result that has no request time of its own no later than the step's deadline.
-    fn backdate(&self, view: &View, mut observation: Observation) -> Observation {
-        if let Window::Within(timeout) = self.expect.window {
-            observation.sent = observation.sent.min(view.steps.began(&view.run, self.step) + timeout);
+    /// Tests whether `node` has logged a line with `pattern`; `None` while an unread part of its log may have one.
+    fn read_log(&self, view: &View, pattern: &LogPattern, node: NodeId) -> Option<Observation> {
+        let received = view.run.now();
+        // A line counts as in time, however late it is read.
+        if view.logs.line(&view.steps, pattern, self.step, node).is_some() {
+            let sent = view.steps.began(&view.run, self.step);
+            return Some(Observation {
+                sent,
+                received,
+                truth: ConditionState::Holds,
+            });
         }
-        observation
+        if self.log_gaps(view)?.contains_key(view.nodes[node].name()) {
+            return None;
+        }
+        Some(Observation {
+            sent: received,
+            received,
+            truth: ConditionState::Fails,
+        })
+    }
+
+    /// Dates a result that has no request time of its own: now, but no later than the step's deadline.
+    fn observe_now(&self, view: &View, truth: ConditionState) -> Observation {
+        let received = view.run.now();
+        let sent = match self.expect.window {
+            Window::Within(timeout) => received.min(view.steps.began(&view.run, self.step) + timeout),
+            _ => received,
+        };
+        Observation { sent, received, truth }
     }
 
     /// Returns the logs that could not be searched to the end of the window; `None` until the search has ended.
     fn log_gaps<'a>(&self, view: &'a View) -> Option<&'a BTreeMap<NodeName, String>> {
-        let step = (self.expect.window != Window::Never).then_some(self.step);
+        // The search at the end of the run belongs to no step.
+        let step = match self.expect.window {
+            Window::Never => None,
+            _ => Some(self.step),
+        };
         view.logs.reads().get(&step)
     }
-
-    /// Checks that the node's sum of balances equals both the total supply and the sum on most nodes. A wrong supply is
-    /// final at once; a deviating sum is final once a majority agrees or all nodes have reported.
-    fn check_balances(&self, view: &View, node: NodeId) -> Option<ConditionState> {
-        let known = |node: &NodeId| match self.balances.get(node)? {
-            (_, BalancesResult::Known { sum, supply }) => Some((sum, supply)),
-            (_, BalancesResult::Unknown { .. }) => None,
-        };
-        let checked = checked_nodes(view, &self.expect);
-        let sums: Vec<&String> = checked.iter().filter_map(known).map(|(sum, _)| sum).collect();
-        let alike = |sum: &String| sums.iter().filter(|other| **other == sum).count();
-        let is_majority = |sum: &String| 2 * alike(sum) > checked.len();
-        match known(&node) {
-            Some((sum, supply)) if sum != supply => Some(ConditionState::Impossible),
-            Some((sum, _)) if alike(sum) == sums.len() || is_majority(sum) => Some(ConditionState::Holds),
-            Some(_) if sums.len() == checked.len() || sums.iter().any(|sum| is_majority(sum)) => {
-                Some(ConditionState::Impossible)
-            }
-            _ => None,
-        }
-    }
 }
 
-/// Returns the nodes that an expectation checks; empty if it is about the network as a whole.
-fn checked_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
-    match expect.scope() {
-        ExpectScope::Network => Vec::new(),
-        ExpectScope::Nodes(names) => view.nodes.ids_of(names),
-        ExpectScope::Unaffected => {
-            // A node that state-synced does not have earlier transactions, and only validators vote.
-            let applies_to = |node: &NodeId| match &expect.condition {
-                Condition::Tx { of } if view.run.plan().network.nodes[node.index()].sync == SyncMode::State => view
-                    .txs
-                    .by_id()
-                    .get(of)
-                    .is_none_or(|tx| !tx.late_nodes().contains(node)),
-                other if other.builtin_series().is_some_and(BuiltinSeries::is_participation) => {
-                    view.chain.power(&view.nodes, *node) > 0
-                }
-                _ => true,
-            };
-            let started = || {
-                view.nodes
-                    .ids_where(|node| view.nodes[node].started())
-                    .into_iter()
-                    .filter(applies_to)
-            };
-            // A forbidden line may be read only after its node has been stopped permanently.
-            if matches!(expect.condition, Condition::Log(_)) && expect.window == Window::Never {
-                return started().collect();
-            }
-            let free: Vec<NodeId> = started()
-                .filter(|node| !view.faults.is_under_fault(&view.quorum, *node))
-                .collect();
-            // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
-            if expect.condition.builtin_series() == Some(BuiltinSeries::Lag) && !free.is_empty() {
-                return free;
-            }
-            started()
-                .filter(|node| !view.faults.is_taken_out(&view.quorum, *node))
-                .collect()
-        }
+/// Lists the text that `describe` gives for each of `nodes`.
+fn describe_each(view: &View, nodes: &[NodeId], describe: impl Fn(&NodeTrack) -> String) -> String {
+    if nodes.is_empty() {
+        return "no node to check: all are under a fault or not started; set `nodes` to choose them".to_owned();
     }
-}
-
-/// Describes the finalized height of `nodes`, or of all started nodes if there are none, for an `expect.finality`.
-pub(crate) fn describe_finality(view: &View, step: usize, nodes: &[NodeId]) -> String {
-    let describe = |node: &NodeTrack| match node.polls().last().and_then(|last| last.finalized) {
-        Some(finalized) if node.polls().rpc_failure().is_none() => format!("{} {finalized}", node.name()),
-        _ => node.describe(),
-    };
-    let listed = view
-        .nodes
-        .ids_where(|node_id| view.nodes[node_id].started() && (nodes.is_empty() || nodes.contains(&node_id)));
-    let heights = join_list(listed.into_iter().map(|node_id| describe(&view.nodes[node_id])));
-    let (start, head) = (
-        view.steps.start_head(&view.run, &view.nodes, step),
-        view.chain.max_height(),
-    );
-    format!("head went from {start} to {head}; finalized: {heights}")
-}
-
-/// Describes the progress under a step's faults, for example `5 blocks were committed during "victim"`.
-fn describe_scoped_progress(view: &View, scope: &FaultScope) -> String {
-    let names = join_list(scope.ids().iter().map(|id| format!("\"{id}\"")));
-    match scope.blocks() {
-        0 => {}
-        1 => return format!("1 block was committed during {names}"),
-        blocks => return format!("{blocks} blocks were committed during {names}"),
-    }
-    // Of each fault, the last repetition that was injected.
-    let latest = |id: &String| {
-        view.faults
-            .ids_where(|tracked| tracked.matches_id(id) && tracked.verified().is_some())
-            .pop()
-    };
-    let set: Vec<FaultId> = scope.ids().iter().filter_map(latest).collect();
-    let repetitions = || set.iter().map(|fault| &view.faults[*fault]);
-    let from = repetitions().filter_map(|tracked| tracked.verified()).max();
-    let until = repetitions()
-        .filter_map(FaultTrack::active_until)
-        .fold(view.run.now(), Ms::min);
-    let duration = format_duration(until.since(from.unwrap_or(view.run.now())));
-    let mut text = format!("no block was committed during {names} ({duration})");
-    if repetitions().all(|tracked| tracked.commits().is_some_and(|commits| commits.blocks() > 0)) {
-        text += ", except blocks that preceded this step or were already in progress";
-    }
-    let analysis = quorum::evaluate(
-        view.chain.net(),
-        &view.faults.effects(&view.run, &set, &view.nodes.absent()),
-    );
-    if analysis.liveness == ExpectedLiveness::MustProgress {
-        text = format!("{text}, although a quorum was online: {}", analysis.explanation);
-    }
-    text
+    join_list(nodes.iter().map(|node| describe(&view.nodes[*node])))
 }

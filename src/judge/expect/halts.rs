@@ -6,14 +6,13 @@ use trialnet_model::record::Record;
 use trialnet_model::{Condition, FaultDuration, Ms, Window};
 
 use crate::checks::minority::growth_draft;
-use crate::expect::conditions::define;
+use crate::expect::define::define;
 use crate::expect::rule::{Decision, Rule};
 use crate::findings::{Findings, Symptom};
 use crate::text::join_list;
 use crate::view::View;
 use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::NodeId;
 use crate::view::nodes::polls::MAX_GAP;
 use crate::view::quorum::HaltBaseline;
 
@@ -41,15 +40,17 @@ impl Rule for HaltRule {
         let (baseline, until) = view.memberships.halt_baseline_of(&view.run, &view.faults, of)?;
         if let Some((node, height, sent)) = baseline.growth {
             // Growth is a safety violation if no group of connected nodes had a quorum.
-            return Some(match view.quorum.safety().halted {
-                true => Decision::Other(Box::new(growth_draft(view, node, height, baseline.base, sent))),
-                false => Decision::Failed {
+            return Some(if view.quorum.safety().halted {
+                Decision::Other(Box::new(growth_draft(view, node, height, baseline.base, sent)))
+            } else {
+                Decision::Failed {
                     node: Some(node),
                     when: format!("for {time}"),
                     symptom: Symptom::WrongValue,
-                },
+                }
             });
         }
+        // Each block that was still in progress restarts the required time.
         let halted_since = baseline.from.max(*began).max(view.chain.max_grew());
         let end = halted_since + *time;
         if until.is_some_and(|until| until < end && view.run.now() >= until) {
@@ -70,12 +71,18 @@ impl Rule for HaltRule {
         let responsive = view
             .nodes
             .ids_where(|node_id| view.exemptions().of_rpc(node_id).is_none());
-        let is_observed = |node_id: &NodeId| view.nodes[*node_id].sample_since(end).is_some();
-        if all_are_stopped || !responsive.is_empty() && responsive.iter().all(is_observed) {
+        let all_are_observed = responsive
+            .iter()
+            .all(|node_id| view.nodes[*node_id].sample_since(end).is_some());
+        if all_are_stopped || (!responsive.is_empty() && all_are_observed) {
             return Some(Decision::Met);
         }
+        // The polls that follow the end may still be on their way.
+        if view.run.now() <= end + MAX_GAP {
+            return None;
+        }
         let reason = "not every node responded at the end of the expected halt";
-        (view.run.now() > end + MAX_GAP).then(|| Decision::Unobserved(None, reason.to_owned()))
+        Some(Decision::Unobserved(None, reason.to_owned()))
     }
 
     fn deadlines(&self, view: &View) -> Vec<Ms> {
@@ -98,7 +105,8 @@ impl Rule for HaltRule {
             return format!("the effect of \"{of}\" is not verified yet");
         };
         let unchanged = format_duration(view.run.now().since(view.chain.max_grew().max(*from)));
-        let (max, heights) = (view.chain.max_height(), view.nodes.describe_heights());
+        let max = view.chain.max_height();
+        let heights = view.nodes.describe_heights();
         format!("highest height is {max}, unchanged for {unchanged}; expected a halt at height {base}; {heights}")
     }
 }
@@ -135,19 +143,20 @@ impl Rule for RecoveryRule {
         // The window starts when recovery can begin, or at the start of the step if nothing reverts the fault.
         let since = self.began.max(tracked.recovery_start());
         let timeout = self.timeout;
-        let recovered: Option<Vec<Ms>> = series.iter().map(|fault| view.faults[*fault].recovered()).collect();
-        let recovered = recovered.and_then(|times| times.into_iter().max());
-        match recovered {
-            Some(recovered) if recovered <= since + timeout => return Some(Decision::Met),
-            None if view.run.now() <= since + timeout => return None,
-            _ => {}
+        let deadline = since + timeout;
+        let unrecovered = find_unrecovered(view, &series);
+        if unrecovered.is_some() && view.run.now() <= deadline {
+            return None;
         }
-        let late = series
+        if series
             .iter()
-            .copied()
-            .find(|fault| view.faults[*fault].recovered().is_none());
-        let returning = view.recovery().unrecovered_nodes(late.unwrap_or(last));
-        if late.is_some() {
+            .all(|fault| view.faults[*fault].recovered().is_some_and(|at| at <= deadline))
+        {
+            return Some(Decision::Met);
+        }
+        let returning = view.recovery().unrecovered_nodes(unrecovered.unwrap_or(last));
+        // A node that trialnet has not observed may have recovered.
+        if unrecovered.is_some() {
             if let Some(node_id) = returning.iter().find(|node_id| view.nodes[**node_id].is_disconnected()) {
                 return Some(Decision::Disconnected(*node_id));
             }
@@ -184,8 +193,7 @@ impl Rule for RecoveryRule {
     fn describe(&self, view: &View) -> String {
         let of = &self.of;
         let series = view.faults.series(of);
-        let late = |fault: &&FaultId| view.faults[**fault].recovered().is_none();
-        let Some(&fault) = series.iter().find(late).or(series.last()) else {
+        let Some(fault) = find_unrecovered(view, &series).or(series.last().copied()) else {
             return format!("\"{of}\" is unknown");
         };
         let tracked = &view.faults[fault];
@@ -214,6 +222,14 @@ impl Rule for RecoveryRule {
     }
 }
 
+/// Returns the first of a fault's `repetitions` whose targets have not recovered.
+fn find_unrecovered(view: &View, repetitions: &[FaultId]) -> Option<FaultId> {
+    repetitions
+        .iter()
+        .copied()
+        .find(|fault| view.faults[*fault].recovered().is_none())
+}
+
 const fn window_length(window: Window) -> Option<Ms> {
     match window {
         Window::For(time) | Window::Within(time) => Some(time),
@@ -231,10 +247,10 @@ fn is_revert_expected(view: &View, tracked: &FaultTrack) -> bool {
         FaultDuration::Immediate => tracked.step().is_none_or(|step| view.steps[step].is_running()),
         FaultDuration::UntilHealed => false,
     };
-    let being_ended = || {
-        view.steps
-            .running_actions(&view.run)
-            .any(|action| tracked.is_ended_by(action, view.run.plan()))
-    };
-    tracked.reverted().is_some() || view.run.settling().is_some() || is_automatic || being_ended()
+    if is_automatic || tracked.reverted().is_some() || view.run.settling().is_some() {
+        return true;
+    }
+    view.steps
+        .running_actions(&view.run)
+        .any(|action| tracked.is_ended_by(action, view.run.plan()))
 }

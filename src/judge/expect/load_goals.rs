@@ -6,7 +6,7 @@ use trialnet_model::record::load::{Latencies, Limit, LoadGoal, format_rate};
 use trialnet_model::{Condition, Ms};
 
 use crate::excuses::starvation::Starvation;
-use crate::expect::conditions::define;
+use crate::expect::define::define;
 use crate::expect::rule::{Decision, Rule};
 use crate::findings::{DraftFinding, Findings, Symptom};
 use crate::view::View;
@@ -33,6 +33,58 @@ impl LoadRule {
             observed: String::new(),
         }
     }
+
+    /// Decides a goal that the measurement meets. That counts only under the conditions that the scenario describes.
+    fn confirm_success(&self, view: &View, load: &LoadView<'_>) -> Decision {
+        let Self { goal, from, to, .. } = *self;
+        // A low latency under less load than requested proves nothing.
+        if matches!(goal, LoadGoal::Latency(..)) && !load.is_accepted(from, to) {
+            return self.short_load();
+        }
+        if let Some(id) = find_fault_ending_within(view, from, to) {
+            let expected = format!("\"{id}\" lasts for the whole measurement ({goal})");
+            let observed = format!("the result includes the time after the fault; {}", self.observed);
+            let draft = DraftFinding::new(FindingCode::EvidenceFaultEnded, from, expected, observed);
+            return Decision::Other(Box::new(draft));
+        }
+        Decision::Met
+    }
+
+    /// Decides a goal that the measurement misses because of `limit`. That counts only if trialnet is not the cause.
+    fn confirm_failure(&self, view: &View, limit: Option<Limit>) -> Decision {
+        let Self { from, to, .. } = *self;
+        let is_limited_by_trialnet = match limit {
+            Some(Limit::Trialnet) => true,
+            // The time of a response includes that in the port-forward.
+            Some(Limit::SlowResponses) => view.run.plan().backend.properties().forwards_ports,
+            _ => false,
+        };
+        if is_limited_by_trialnet {
+            return self.short_load();
+        }
+        let mut nodes = view.nodes.chain_nodes().iter();
+        if nodes.any(|node| node.is_disconnected() || node.polls().gap() > Some(from)) {
+            return Decision::Unobserved(None, "the nodes were not observed continuously".to_owned());
+        }
+        let symptom = match limit {
+            Some(Limit::Failures) => Symptom::WrongValue,
+            _ => Symptom::TooSlow { since: from },
+        };
+        Decision::Failed {
+            node: None,
+            when: format!("for {}", to.since(from)),
+            symptom,
+        }
+    }
+
+    fn short_load(&self) -> Decision {
+        let expected = format!(
+            "the nodes get and accept the whole load, to check the expectation ({})",
+            self.goal
+        );
+        let draft = DraftFinding::new(FindingCode::EvidenceLoadShort, self.from, expected, &self.observed);
+        Decision::Other(Box::new(draft))
+    }
 }
 
 impl Rule for LoadRule {
@@ -53,51 +105,10 @@ impl Rule for LoadRule {
             Err(reason) if reason.is_pending() && view.run.now() <= to + read_timeout(view.run.plan()) => return None,
             Err(reason) => return Some(Decision::Unobserved(None, reason.describe())),
         };
-        let limit = load.find_limit(findings.starvation(), from, to);
-        let is_short = match limit {
-            // A low latency under less load than requested proves nothing.
-            _ if is_met => matches!(goal, LoadGoal::Latency(..)) && !load.is_accepted(from, to),
-            Some(Limit::Trialnet) => true,
-            Some(Limit::SlowResponses) => view.run.plan().backend.properties().forwards_ports,
-            _ => false,
-        };
-        Some(if is_short {
-            let expected = format!("the nodes get and accept the whole load, to check the expectation ({goal})");
-            Decision::Other(Box::new(DraftFinding::new(
-                FindingCode::EvidenceLoadShort,
-                from,
-                expected,
-                &self.observed,
-            )))
-        } else if is_met && let Some(id) = find_fault_ending_within(view, from, to) {
-            let expected = format!("\"{id}\" lasts for the whole measurement ({goal})");
-            let observed = format!("the result includes the time after the fault; {}", self.observed);
-            Decision::Other(Box::new(DraftFinding::new(
-                FindingCode::EvidenceFaultEnded,
-                from,
-                expected,
-                observed,
-            )))
-        } else if is_met {
-            Decision::Met
-        } else if view
-            .nodes
-            .chain_nodes()
-            .iter()
-            .any(|node| node.is_disconnected() || node.polls().gap() > Some(from))
-        {
-            Decision::Unobserved(None, "the nodes were not observed continuously".to_owned())
-        } else {
-            let symptom = match limit {
-                Some(Limit::Failures) => Symptom::WrongValue,
-                _ => Symptom::TooSlow { since: from },
-            };
-            Decision::Failed {
-                node: None,
-                when: format!("for {}", to.since(from)),
-                symptom,
-            }
-        })
+        if is_met {
+            return Some(self.confirm_success(view, &load));
+        }
+        Some(self.confirm_failure(view, load.find_limit(findings.starvation(), from, to)))
     }
 
     fn deadlines(&self, view: &View) -> Vec<Ms> {
@@ -118,54 +129,74 @@ impl Rule for LoadRule {
 
 /// Returns the ID of a step's fault that was active at `from`, and reverted before `to`.
 fn find_fault_ending_within(view: &View, from: Ms, to: Ms) -> Option<&str> {
-    let mut of_steps = view
-        .faults
-        .iter()
-        .filter(|tracked| tracked.step().is_some() && !tracked.impact().upgrades());
-    let ended = of_steps.find(|tracked| {
-        let span = tracked.verified().zip(tracked.reverted());
-        span.is_some_and(|(start, end)| start <= from && from < end && end + view.run.plan().poll_interval() < to)
-    });
-    ended.map(|tracked| tracked.fault().id.as_str())
+    for tracked in view.faults.iter() {
+        if tracked.step().is_none() || tracked.impact().upgrades() {
+            continue;
+        }
+        if let Some(start) = tracked.verified()
+        && let Some(end) = tracked.reverted()
+        && (start..end).contains(&from)
+        // A fault that lasts as long as the window may end a moment before it.
+        && end + view.run.plan().poll_interval() < to
+        {
+            return Some(&tracked.fault().id);
+        }
+    }
+    None
 }
 
 /// Describes the load's performance between two times.
 fn describe_goal(load: &LoadView<'_>, starvation: &Starvation, goal: LoadGoal, from: Ms, to: Ms) -> String {
-    let describe = |(rate, latencies): (f64, Latencies)| match goal {
-        LoadGoal::Latency(percent, _) if let Some(latency) = latencies.percentile(percent) => {
-            format!(
-                "{} tx/s committed with a p{percent} latency of {latency}",
-                format_rate(rate)
-            )
-        }
-        _ => format!("{} tx/s committed", format_rate(rate)),
-    };
     let period = load.summarize(starvation, String::new(), from, to);
-    let [offered, accepted] = [period.offered, period.accepted].map(format_rate);
-    let overdue = match goal {
-        LoadGoal::Latency(percent, threshold) => load
-            .latency_limit(percent, threshold, from)
-            .ok()
-            .map(|most| load.count_overdue(from, to, most)),
-        LoadGoal::Throughput(_) => None,
-    };
     let commits = load.commits(from, to);
-    let parts = [
-        period.committed.map(|rate| describe((rate, commits.possible()))),
-        (commits.failed > 0).then(|| format!("{} failed in their blocks", commits.failed)),
-        commits
-            .sample
-            .filter(|sample| sample.failed > 0)
-            .map(|sample| format!("{} of {} tracked transactions failed", sample.failed, sample.count())),
-        overdue
-            .filter(|count| *count > 0)
-            .map(|count| format!("{count} more were overdue and not committed")),
-        Some(format!("{offered} offered, {accepted} accepted")),
-        period.limit.map(|limit| format!("limit: {limit}")),
-        load.last_error(from).map(|error| format!("last error: {error}")),
-        load.baseline(from)
-            .ok()
-            .map(|baseline| format!("earlier, without faults: {}", describe(baseline))),
-    ];
-    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    let mut parts = Vec::new();
+    if let Some(rate) = period.committed {
+        parts.push(describe_commits(goal, rate, &commits.possible()));
+    }
+    if commits.failed > 0 {
+        parts.push(format!("{} failed in their blocks", commits.failed));
+    }
+    if let Some(sample) = commits.sample
+        && sample.failed > 0
+    {
+        parts.push(format!(
+            "{} of {} tracked transactions failed",
+            sample.failed,
+            sample.count()
+        ));
+    }
+    if let LoadGoal::Latency(percent, threshold) = goal
+        && let Ok(most) = load.latency_limit(percent, threshold, from)
+    {
+        let overdue = load.count_overdue(from, to, most);
+        if overdue > 0 {
+            parts.push(format!("{overdue} more were overdue and not committed"));
+        }
+    }
+    let [offered, accepted] = [period.offered, period.accepted].map(format_rate);
+    parts.push(format!("{offered} offered, {accepted} accepted"));
+    if let Some(limit) = period.limit {
+        parts.push(format!("limit: {limit}"));
+    }
+    if let Some(error) = load.last_error(from) {
+        parts.push(format!("last error: {error}"));
+    }
+    if let Ok((rate, latencies)) = load.baseline(from) {
+        parts.push(format!(
+            "earlier, without faults: {}",
+            describe_commits(goal, rate, &latencies)
+        ));
+    }
+    parts.join("; ")
+}
+
+/// Describes a `rate` of commits, and the percentile of their `latencies` that `goal` is about.
+fn describe_commits(goal: LoadGoal, rate: f64, latencies: &Latencies) -> String {
+    let rate = format_rate(rate);
+    if let LoadGoal::Latency(percent, _) = goal
+        && let Some(latency) = latencies.percentile(percent)
+    {
+        return format!("{rate} tx/s committed with a p{percent} latency of {latency}");
+    }
+    format!("{rate} tx/s committed")
 }

@@ -69,9 +69,9 @@ const VERSION: Metric = Metric {
     expected: "version {}",
     observed: "{}",
     origin: Origin::Status,
-    read: |_, node| {
-        let version = &node.polls().last()?.version;
-        (!version.is_empty()).then_some(Value::Text(version))
+    read: |_, node| match node.polls().last()?.version.as_str() {
+        "" => None,
+        version => Some(Value::Text(version)),
     },
 };
 
@@ -90,10 +90,12 @@ const REORG: Metric = Metric {
     origin: Origin::Branch,
     read: |view, node| {
         let seen = view.branches.deepest_reorg(node.id());
-        Some(match view.branches.unseen_depth(&view.run, node.id()) {
-            unseen if unseen > seen => Value::Between(seen, unseen),
-            _ => Value::Number(seen),
-        })
+        // A reorg between two reads of the node's branch may have been deeper.
+        let unseen = view.branches.unseen_depth(&view.run, node.id());
+        if unseen > seen {
+            return Some(Value::Between(seen, unseen));
+        }
+        Some(Value::Number(seen))
     },
 };
 
@@ -139,26 +141,11 @@ impl<'a> Comparison<'a> {
     /// Tests the node's value against the test. `None` if the node has not reported the value after the time
     /// `since`, or not exactly enough.
     pub(crate) fn read(&self, view: &View, node: &NodeTrack, since: Ms) -> Option<Observation> {
-        let (sent, received) = match self.metric.origin {
-            Origin::Branch if let Some(followed) = view.branches.unread_since(node.id()) => (followed, followed),
-            Origin::Status | Origin::Branch => node
-                .sample_since(since)
-                .map(|sample| (sample.sent, sample.sent + sample.took))?,
-            // A validator set without voting power is not stored, so the stored one is out of date.
-            Origin::Query(Query::Validators) if node.answers().zero_power() => return None,
-            Origin::Query(query)
-                if node.polls().rpc_failure().is_some() || node.answers().invalid_responses().contains_key(&query) =>
-            {
-                return None;
-            }
-            Origin::Query(query) => *node.answers().answered().get(&query)?,
-            // Process events arrive as long as the node is polled. A poll that times out is recorded late.
-            Origin::Process => node
-                .polls()
-                .last_polled()
-                .map(|sent| (sent, view.run.now().min(sent + MAX_GAP)))?,
-        };
-        let value = (self.metric.read)(view, node).filter(|_| sent > since)?;
+        let (sent, received) = self.metric.origin.last_reading(view, node, since)?;
+        if sent <= since {
+            return None;
+        }
+        let value = (self.metric.read)(view, node)?;
         let holds = match (&self.test, value) {
             (Test::InRange(bounds), Value::Number(number)) => bounds.contains(number),
             (Test::InRange(bounds), Value::Between(least, most)) => bounds.contains_uncertain(least, most)?,
@@ -169,8 +156,8 @@ impl<'a> Comparison<'a> {
             }
             (Test::HasValidators(count, powers), Value::Validators(set)) => {
                 let members = set.powers.values().filter(|power| **power > 0).count() as u64;
-                let equal = |(name, power): (&String, &u64)| set.power_of(name) == *power;
-                count.is_none_or(|count| count == members) && powers.iter().all(equal)
+                count.is_none_or(|count| count == members)
+                    && powers.iter().all(|(name, power)| set.power_of(name) == *power)
             }
             (Test::InRange(_) | Test::IsVersion(_) | Test::HasValidators(..), _) => false,
         };
@@ -196,6 +183,33 @@ impl<'a> Comparison<'a> {
             }
         };
         self.metric.expected.replace("{}", &value)
+    }
+}
+
+impl Origin {
+    /// Returns when the latest value of `node` was requested, and when it was received; `None` if it is out of date.
+    /// Status polls from before `since` do not count.
+    fn last_reading(self, view: &View, node: &NodeTrack, since: Ms) -> Option<(Ms, Ms)> {
+        match self {
+            Self::Branch if let Some(followed) = view.branches.unread_since(node.id()) => Some((followed, followed)),
+            Self::Status | Self::Branch => {
+                let sample = node.sample_since(since)?;
+                Some((sample.sent, sample.sent + sample.took))
+            }
+            // A validator set without voting power is not stored, so the stored one is out of date.
+            Self::Query(Query::Validators) if node.answers().zero_power() => None,
+            Self::Query(query) => {
+                if node.polls().rpc_failure().is_some() || node.answers().invalid_responses().contains_key(&query) {
+                    return None;
+                }
+                node.answers().answered().get(&query).copied()
+            }
+            // Process events arrive as long as the node is polled. A poll that times out is recorded late.
+            Self::Process => {
+                let sent = node.polls().last_polled()?;
+                Some((sent, view.run.now().min(sent + MAX_GAP)))
+            }
+        }
     }
 }
 

@@ -27,16 +27,20 @@ impl Periods {
     pub(super) fn update(&mut self, now: Ms, window: Ms, checked: &[NodeId], readings: &mut Readings) {
         let began = *self.began.get_or_insert(now);
         for (node, since) in self.current.extract_if(.., |node, _| !checked.contains(node)) {
-            let value = readings.value(Some(node)).filter(|_| now.since(since) * 2 >= window);
-            self.ended.extend(value.map(|value| (node, value.clone())));
+            if is_long_enough(now.since(since), window)
+                && let Some(value) = readings.value(Some(node))
+            {
+                self.ended.insert(node, value.clone());
+            }
         }
-        for node in checked {
-            self.current.entry(*node).or_insert_with(|| {
-                if now > began {
-                    readings.restart(Some(*node));
-                }
-                now
-            });
+        for &node in checked {
+            if self.current.contains_key(&node) {
+                continue;
+            }
+            self.current.insert(node, now);
+            if now > began {
+                readings.restart(Some(node));
+            }
         }
     }
 
@@ -48,29 +52,40 @@ impl Periods {
         condition: &SeriesCondition,
         readings: &Readings,
     ) -> Vec<(NodeId, Option<bool>)> {
-        let test_part = |value: &Value| match (condition.statistic, condition.lower_bound()) {
-            // The rest of the window might have added enough.
-            (Statistic::Increase, Some(least)) if to_f64(value) < Some(least) => None,
-            _ => Some(condition.test.test(value)),
-        };
-        let test_current = |(node, since): (&NodeId, &Ms)| {
-            let result = match readings.value(Some(*node)) {
-                value if Some(*since) == self.began => value.and_then(|value| condition.test.test(value)),
-                _ if now.since(*since) * 2 < window => return None,
-                Some(value) => test_part(value)?,
-                None => None,
-            };
-            Some((*node, result))
-        };
-        let ended = self
-            .ended
-            .iter()
-            .filter_map(|(node, value)| Some((*node, test_part(value)?)));
-        ended.chain(self.current.iter().filter_map(test_current)).collect()
+        let mut results = Vec::new();
+        for (&node, value) in &self.ended {
+            if !needs_whole_window(condition, value) {
+                results.push((node, condition.test.test(value)));
+            }
+        }
+        for (&node, &since) in &self.current {
+            let value = readings.value(Some(node));
+            let is_partial = Some(since) != self.began;
+            if is_partial && !is_long_enough(now.since(since), window) {
+                continue;
+            }
+            if is_partial && value.is_some_and(|value| needs_whole_window(condition, value)) {
+                continue;
+            }
+            results.push((node, value.and_then(|value| condition.test.test(value))));
+        }
+        results
     }
 
     /// Returns the nodes whose period a fault has ended, with their statistic.
     pub(super) const fn ended(&self) -> &BTreeMap<NodeId, Value> {
         &self.ended
     }
+}
+
+fn is_long_enough(period: Ms, window: Ms) -> bool {
+    period * 2 >= window
+}
+
+/// Whether `value`, from a part of the window, is an increase that the rest might have raised to its lower bound.
+fn needs_whole_window(condition: &SeriesCondition, value: &Value) -> bool {
+    condition.statistic == Statistic::Increase
+        && condition
+            .lower_bound()
+            .is_some_and(|least| to_f64(value).is_none_or(|value| value < least))
 }

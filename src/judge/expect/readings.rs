@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use trialnet_model::bounds::is_within;
 use trialnet_model::record::reading::{Increase, Predicate, Reading, text_of};
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic, Statistics, to_f64};
@@ -60,7 +61,9 @@ pub(super) fn predicate_of(condition: &Condition) -> Option<&Predicate> {
 impl Track {
     /// Adds a reading to the statistic, and returns the statistic as a reading.
     fn advance(&mut self, statistic: Statistic, reading: &Reading, occurrence: Occurrence) -> Reading {
-        if self.exited.take_if(|exited| *exited <= occurrence.sent).is_some() {
+        // A scrape from before the exit still has the counters of the old process.
+        if self.exited.is_some_and(|exited| exited <= occurrence.sent) {
+            self.exited = None;
             self.increase.reset_counters();
         }
         match (statistic, reading.value().and_then(to_f64)) {
@@ -93,19 +96,16 @@ impl Readings {
             statistics: Statistics::new(&[statistic]),
         });
         track.reading = track.advance(statistic, raw, occurrence);
-        // Nodes return `null` or no text for data that they lack, which is no evidence that they agree.
-        let needs_content = predicate.same && predicate.equals.is_none();
-        let value = (track.reading.value()).filter(|value| !needs_content || !value.is_null() && **value != "");
-        let holds = match (tested_at_end(expect), value) {
-            // A slope has no value after one reading.
-            (Some(_), Some(Value::Null)) => Some(true),
-            (Some(condition), Some(value)) => predicate.test(value).map(|_| !is_lost(condition, raw, value)),
-            (_, value) => value.and_then(|value| predicate.test(value)),
-        };
+        if matches!(track.reading, Reading::Failed(..)) {
+            track.observation = None;
+            return;
+        }
         let Occurrence { sent, received, .. } = occurrence;
-        let truth = holds.map_or(ConditionState::NoValue, ConditionState::from);
-        let has_failed = matches!(track.reading, Reading::Failed(..));
-        track.observation = (!has_failed).then_some(Observation { sent, received, truth });
+        let truth = match track.reading.value() {
+            Some(value) => test_value(expect, predicate, raw, value),
+            None => ConditionState::NoValue,
+        };
+        track.observation = Some(Observation { sent, received, truth });
     }
 
     /// Notes the exit of a process that serves the metric of `expect`. The next value of a counter may exceed the last
@@ -145,15 +145,25 @@ impl Readings {
         if observation.truth != ConditionState::Holds {
             return Some(observation);
         }
-        let current = |node: &NodeId| self.0[&Some(*node)].reading.value();
-        let is_fresh = |node: &&NodeId| {
-            self.read(Some(**node))
-                .is_some_and(|other| now.since(other.received) <= MAX_GAP)
-        };
-        let values: Vec<_> = nodes.iter().filter(is_fresh).filter_map(current).collect();
-        let equal = values.iter().filter(|value| Some(**value) == current(&node)).count();
+        let mut values = Vec::new();
+        for &other in nodes {
+            if let Some(track) = self.0.get(&Some(other))
+                && track
+                    .observation
+                    .is_some_and(|latest| now.since(latest.received) <= MAX_GAP)
+                && let Some(value) = track.reading.value()
+            {
+                values.push(value);
+            }
+        }
+        // One value agrees with nothing but itself.
+        if values.len() < 2 {
+            return None;
+        }
+        let own = self.0[&Some(node)].reading.value();
+        let equal = values.iter().filter(|value| Some(**value) == own).count();
         let truth = (2 * equal > values.len()).into();
-        (values.len() > 1).then_some(Observation { truth, ..observation })
+        Some(Observation { truth, ..observation })
     }
 
     /// Returns how the last request to `node` has failed, if it has.
@@ -192,6 +202,23 @@ impl Readings {
     }
 }
 
+/// Tests the `value` of a response or of a statistic so far. `raw` is the last reading.
+fn test_value(expect: &Expect, predicate: &Predicate, raw: &Reading, value: &Value) -> ConditionState {
+    // Nodes return `null` or no text for data that they lack, which is no evidence that they agree.
+    let needs_content = predicate.same && predicate.equals.is_none();
+    if needs_content && (value.is_null() || *value == "") {
+        return ConditionState::NoValue;
+    }
+    match (tested_at_end(expect), predicate.test(value)) {
+        // A slope has no value after one reading.
+        (Some(_), _) if value.is_null() => ConditionState::Holds,
+        (_, None) => ConditionState::NoValue,
+        // Until the end of the window, a statistic fails only if it can no longer pass.
+        (Some(condition), Some(_)) => ConditionState::from(!is_lost(condition, raw, value)),
+        (None, Some(holds)) => ConditionState::from(holds),
+    }
+}
+
 /// Whether `condition` is about a metric that this component of a node serves.
 fn serves_metric(view: &View, component: &str, condition: &Condition) -> bool {
     let Condition::Series(condition) = condition else {
@@ -215,11 +242,12 @@ fn serves_metric(view: &View, component: &str, condition: &Condition) -> bool {
 fn is_lost(condition: &SeriesCondition, raw: &Reading, value: &Value) -> bool {
     let is_counter =
         matches!(raw, Reading::Counters { .. }) || condition.builtin().is_some_and(BuiltinSeries::is_participation);
-    let (least, most) = (condition.lower_bound(), condition.upper_bound());
-    to_f64(value).is_some_and(|value| match condition.statistic {
-        Statistic::Max => most.is_some_and(|most| value > most),
-        Statistic::Increase => is_counter && most.is_some_and(|most| value > most),
-        Statistic::Min => least.is_some_and(|least| value < least),
+    let Some(value) = to_f64(value) else { return false };
+    match condition.statistic {
+        // These statistics can move in only one direction.
+        Statistic::Max => !is_within(value, None, condition.upper_bound()),
+        Statistic::Increase if is_counter => !is_within(value, None, condition.upper_bound()),
+        Statistic::Min => !is_within(value, condition.lower_bound(), None),
         _ => false,
-    })
+    }
 }

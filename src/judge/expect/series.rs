@@ -44,22 +44,29 @@ impl SeriesFeed {
 
     /// Adds the values that `record` has given the series, if they are from the time of the step.
     pub(super) fn observe(&mut self, view: &View, record: &Record, expect: &Expect, readings: &mut Readings) {
-        let (began, received) = (view.steps.began(&view.run, self.step), view.run.now());
+        let began = view.steps.began(&view.run, self.step);
+        let received = view.run.now();
         // A block's participants are read only after the next block.
         // A period therefore cannot count its last block, and counts the one before its first towards a minimum.
         let is_minimum = super::readings::tested_at_end(expect).is_some_and(|tested| tested.upper_bound().is_none());
-        let shift = u64::from(is_minimum && self.series.is_participation());
-        let start_height = view.steps[self.step].start_height().saturating_sub(shift);
+        let mut start_height = view.steps[self.step].start_height();
+        if is_minimum && self.series.is_participation() {
+            start_height = start_height.saturating_sub(1);
+        }
         let is_old_block = matches!(record, Record::Participation { height, .. } if *height <= start_height);
         let is_first = matches!(record, Record::Step { step, .. } if *step == self.step) && received == began;
         if self.series.is_participation() && (is_first || is_old_block) {
-            return self.start_counts(view, expect, readings);
+            self.start_counts(view, expect, readings);
+            return;
         }
-        let points = view.new_points().iter();
-        for point in points.filter(|point| point.series.kind == SeriesKind::Builtin(self.series)) {
-            let Some(value) = point.value.filter(|_| point.at > began && !is_old_block) else {
+        if is_old_block {
+            return;
+        }
+        for point in view.new_points() {
+            if point.series.kind != SeriesKind::Builtin(self.series) || point.at <= began {
                 continue;
-            };
+            }
+            let Some(value) = point.value else { continue };
             let subject = match point.series.owner {
                 Owner::Node(node) => Some(node),
                 Owner::Network | Owner::Load(_) => None,
@@ -100,11 +107,17 @@ impl SeriesFeed {
         if self.series.is_participation() {
             return self.confirm_count(view, condition, readings.value(Some(node)), observation);
         }
+        // The backend measures these, whether or not the node responds.
+        if self.series.is_usage() {
+            return Some(observation);
+        }
         let track = &view.nodes[node];
         let is_invalid =
             self.series == BuiltinSeries::Peers && track.answers().invalid_responses().contains_key(&Query::Peers);
-        let is_current = self.series.is_usage() || track.polls().rpc_failure().is_none() && !is_invalid;
-        is_current.then_some(observation)
+        if is_invalid || track.polls().rpc_failure().is_some() {
+            return None;
+        }
+        Some(observation)
     }
 
     /// A count changes only with a block, so it is as fresh as the latest poll, provided that all blocks were read.
@@ -125,14 +138,15 @@ impl SeriesFeed {
             Some(most) => count > Some(most),
             None => count >= condition.lower_bound(),
         };
+        if !is_complete && !is_certain {
+            return None;
+        }
         let samples = view
             .nodes
             .chain_nodes()
             .iter()
             .filter_map(|node| node.sample_since(began));
-        let latest = samples
-            .max_by_key(|sample| sample.sent)
-            .filter(|_| is_complete || is_certain)?;
+        let latest = samples.max_by_key(|sample| sample.sent)?;
         Some(Observation::of_sample(
             latest,
             observation.truth == ConditionState::Holds,
@@ -150,12 +164,8 @@ impl SeriesFeed {
         let longest = seconds(view.series.block_times.longest_unfinished(view, began).max(first_wait));
         let upper_bound = super::readings::tested_at_end(expect).and_then(SeriesCondition::upper_bound);
         // The wait is only a lower bound, so alone it proves nothing but a violation of an upper bound.
-        if readings
-            .value(None)
-            .and_then(to_f64)
-            .or(upper_bound)
-            .is_some_and(|known| longest > known)
-        {
+        let known = readings.value(None).and_then(to_f64).or(upper_bound);
+        if known.is_some_and(|known| longest > known) {
             readings.add(None, expect, &to_reading(longest), once_now(view));
         }
     }

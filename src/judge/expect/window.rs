@@ -27,6 +27,9 @@ use crate::view::nodes::polls::MAX_GAP;
 /// How long an expectation without a time window waits for a complete observation.
 const NOW_TIMEOUT: Ms = Ms(5000);
 
+/// The subject that stands for the network as a whole.
+const NETWORK: Subject = None;
+
 /// The test of one reading.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Observation {
@@ -131,39 +134,8 @@ impl<S: Source> Rule for Evaluator<S> {
         match self.window {
             Window::Now => self.evaluate_now(view, &all),
             Window::Within(timeout) => self.evaluate_within(view, &all, timeout, findings),
-            Window::For(time) => {
-                if let Some(subject) = find_violator(&all) {
-                    return Some(
-                        self.source
-                            .fail(view, subject, format!("for {time}"), Symptom::WrongValue),
-                    );
-                }
-                self.track_gaps(view, &all);
-                let end = self.began + time;
-                if view.run.now() < end || self.awaits_reading(view, &all, end) {
-                    return None;
-                }
-                Some(match self.decide_by_coverage(view, &all, end) {
-                    Decision::Met => self.source.conclude(view, format!("for {time}")),
-                    unobserved => unobserved,
-                })
-            }
-            Window::Never => {
-                if let Some(subject) = find_subject(&all, Some(ConditionState::Holds)) {
-                    return Some(
-                        self.source
-                            .fail(view, subject, "never occurs".to_owned(), Symptom::WrongValue),
-                    );
-                }
-                self.track_gaps(view, &all);
-                // A log is complete only once its node has shut down.
-                let over = if self.source.is_history() {
-                    view.run.ended()
-                } else {
-                    view.run.closed()
-                };
-                over.map(|_| self.decide_by_coverage(view, &all, view.run.settling().unwrap_or(self.began)))
-            }
+            Window::For(time) => self.evaluate_for(view, &all, time),
+            Window::Never => self.evaluate_never(view, &all),
         }
     }
 
@@ -173,12 +145,7 @@ impl<S: Source> Rule for Evaluator<S> {
             Window::Now => vec![self.began + timeout.max(NOW_TIMEOUT)],
             Window::Within(time) => vec![self.began + time],
             Window::For(time) => vec![self.began + time, self.began + time + timeout],
-            Window::Never => view
-                .run
-                .settling()
-                .map(|end| end + timeout)
-                .into_iter()
-                .collect::<Vec<_>>(),
+            Window::Never => Vec::from_iter(view.run.settling().map(|end| end + timeout)),
         }
     }
 
@@ -195,8 +162,13 @@ impl<S: Source> Rule for Evaluator<S> {
     }
 
     fn awaits_final_reading(&self, view: &View) -> bool {
-        let end = view.run.settling().filter(|_| !self.source.is_history());
-        end.is_some_and(|end| self.awaits_reading(view, &self.read_all(view), end))
+        // A log is read to its end during the teardown.
+        if self.source.is_history() {
+            return false;
+        }
+        view.run
+            .settling()
+            .is_some_and(|end| self.awaits_reading(view, &self.read_all(view), end))
     }
 }
 
@@ -214,13 +186,22 @@ impl<S: Source> Evaluator<S> {
     }
 
     fn read_all(&self, view: &View) -> Observations {
-        let is_fresh = |observation: &Observation| view.run.now().since(observation.received) <= self.source.timeout();
-        let read = |subject| (subject, self.source.read(view, subject).filter(is_fresh));
-        self.source.subjects(view).into_iter().map(read).collect()
+        let mut all = Vec::new();
+        for subject in self.source.subjects(view) {
+            let latest = self.source.read(view, subject);
+            let fresh = latest.filter(|latest| view.run.now().since(latest.received) <= self.source.timeout());
+            all.push((subject, fresh));
+        }
+        all
     }
 
     fn evaluate_now(&self, view: &View, all: &Observations) -> Option<Decision> {
-        let missing = find_subject(all, None).or(all.is_empty().then_some(None));
+        // With no subject to check, the network as a whole lacks its observation.
+        let missing = if all.is_empty() {
+            Some(NETWORK)
+        } else {
+            find_subject(all, None)
+        };
         let timeout = self.source.timeout().max(NOW_TIMEOUT);
         if missing.is_some() && view.run.now() <= self.began + timeout {
             return None;
@@ -234,17 +215,15 @@ impl<S: Source> Evaluator<S> {
 
     fn evaluate_within(&self, view: &View, all: &Observations, timeout: Ms, findings: &Findings) -> Option<Decision> {
         let deadline = self.began + timeout;
-        let when = || format!("within {timeout}");
-        let is_in_time =
-            |observation: &Observation| observation.truth == ConditionState::Holds && observation.sent <= deadline;
-        let late = all
-            .iter()
-            .find(|(_, observation)| !observation.as_ref().is_some_and(is_in_time));
+        let late = find_late(all, deadline);
         if !all.is_empty() && late.is_none() && view.scopes.is_in_scope(&view.run, &view.faults, self.step) {
             return Some(Decision::Met);
         }
         if let Some(subject) = find_subject(all, Some(ConditionState::Impossible)) {
-            return Some(self.source.fail(view, subject, when(), Symptom::WrongValue));
+            return Some(
+                self.source
+                    .fail(view, subject, format!("within {timeout}"), Symptom::WrongValue),
+            );
         }
         // An infrastructure error ends the faults, and is then the cause to report.
         if let Some(id) = view.scopes.find_ended_fault(&view.run, &view.faults, self.step)
@@ -257,21 +236,71 @@ impl<S: Source> Evaluator<S> {
         if view.run.now() <= deadline || is_being_read {
             return None;
         }
-        let is_own_failure = |(subject, observation): &&(Subject, Option<Observation>)| match observation {
-            Some(observation) => observation.truth != ConditionState::Holds,
-            None => matches!(self.source.explain_missing(view, *subject), Missing::OwnFailure),
-        };
+        Some(self.decide_after_deadline(view, all, timeout))
+    }
+
+    /// Decides a `within` window whose `timeout` has expired.
+    fn decide_after_deadline(&self, view: &View, all: &Observations, timeout: Ms) -> Decision {
+        let when = format!("within {timeout}");
         let symptom = Symptom::MissedDeadline {
             since: self.began,
             timeout,
         };
-        let held_too_late = late.filter(|_| find_subject(all, None).is_none());
-        Some(match (all.iter().find(is_own_failure).or(held_too_late), late) {
-            (Some((subject, _)), _) => self.source.fail(view, *subject, when(), symptom),
-            (None, Some((subject, _))) => self.unobserved(view, *subject, "before the deadline"),
-            (None, None) if all.is_empty() => self.unobserved(view, None, "before the deadline"),
-            (None, None) => met_after_fault(&when()),
+        for (subject, observation) in all {
+            let has_failed = match observation {
+                Some(observation) => observation.truth != ConditionState::Holds,
+                None => matches!(self.source.explain_missing(view, *subject), Missing::OwnFailure),
+            };
+            if has_failed {
+                return self.source.fail(view, *subject, when, symptom);
+            }
+        }
+        let is_complete = find_subject(all, None).is_none();
+        match find_late(all, self.began + timeout) {
+            // The condition holds everywhere, but on this subject only after the deadline.
+            Some(subject) if is_complete => self.source.fail(view, subject, when, symptom),
+            Some(subject) => self.unobserved(view, subject, "before the deadline"),
+            None if all.is_empty() => self.unobserved(view, NETWORK, "before the deadline"),
+            None => met_after_fault(&when),
+        }
+    }
+
+    fn evaluate_for(&mut self, view: &View, all: &Observations, time: Ms) -> Option<Decision> {
+        if let Some(subject) = find_violator(all) {
+            return Some(
+                self.source
+                    .fail(view, subject, format!("for {time}"), Symptom::WrongValue),
+            );
+        }
+        self.track_gaps(view, all);
+        let end = self.began + time;
+        if view.run.now() < end || self.awaits_reading(view, all, end) {
+            return None;
+        }
+        Some(match self.decide_by_coverage(view, all, end) {
+            Decision::Met => self.source.conclude(view, format!("for {time}")),
+            unobserved => unobserved,
         })
+    }
+
+    fn evaluate_never(&mut self, view: &View, all: &Observations) -> Option<Decision> {
+        if let Some(subject) = find_subject(all, Some(ConditionState::Holds)) {
+            return Some(
+                self.source
+                    .fail(view, subject, "never occurs".to_owned(), Symptom::WrongValue),
+            );
+        }
+        self.track_gaps(view, all);
+        // A log is complete only once its node has shut down.
+        let is_over = if self.source.is_history() {
+            view.run.ended().is_some()
+        } else {
+            view.run.closed().is_some()
+        };
+        if !is_over {
+            return None;
+        }
+        Some(self.decide_by_coverage(view, all, view.run.settling().unwrap_or(self.began)))
     }
 
     /// Decides an expectation that had to be met during the fault `id`, which has ended. The expectation fails if the
@@ -296,9 +325,10 @@ impl<S: Source> Evaluator<S> {
             "\"{id}\" ended before the expectation was met; {}",
             self.source.describe(view)
         );
-        let help = match view.faults.repetitions(id).any(|tracked| tracked.auto_restarts()) {
-            true => "Kubernetes decides when this fault ends, so expect less, or remove `during`",
-            false => "keep the fault active until a `heal` step, or wait for its `expect.recovery` first",
+        let help = if view.faults.repetitions(id).any(|tracked| tracked.auto_restarts()) {
+            "Kubernetes decides when this fault ends, so expect less, or remove `during`"
+        } else {
+            "keep the fault active until a `heal` step, or wait for its `expect.recovery` first"
         };
         let expected = format!("{condition} {when}; {help}");
         Decision::Other(Box::new(DraftFinding::new(
@@ -309,6 +339,7 @@ impl<S: Source> Evaluator<S> {
         )))
     }
 
+    /// Extends the time up to which each subject has been observed, and stores the result for the first gap.
     fn track_gaps(&mut self, view: &View, all: &Observations) {
         // A node that returns from a fault starts anew.
         let before = std::mem::take(&mut self.covered);
@@ -335,15 +366,23 @@ impl<S: Source> Evaluator<S> {
 
     /// Returns a subject that has no testable reading from the time `end` or later, although it must have one.
     fn find_unfinished(&self, view: &View, all: &Observations, end: Ms) -> Option<Subject> {
-        let is_final =
-            |observation: &Observation| observation.truth != ConditionState::NoValue && observation.sent >= end;
-        let is_paused = |subject: &Subject| self.tested.contains(subject) && self.source.may_pause(view, *subject);
-        let unfinished = all
-            .iter()
-            .find(|(subject, observation)| !observation.as_ref().is_some_and(is_final) && !is_paused(subject));
-        unfinished
-            .map(|(subject, _)| *subject)
-            .or(self.tested.is_empty().then_some(None))
+        for (subject, observation) in all {
+            let has_final_reading =
+                observation.is_some_and(|last| last.truth != ConditionState::NoValue && last.sent >= end);
+            if has_final_reading {
+                continue;
+            }
+            // A fault accounts for the last reading of a subject, but not for all of them.
+            let is_paused = self.tested.contains(subject) && self.source.may_pause(view, *subject);
+            if !is_paused {
+                return Some(*subject);
+            }
+        }
+        // A window in which nothing was tested proves nothing.
+        if self.tested.is_empty() {
+            return Some(NETWORK);
+        }
+        None
     }
 
     fn awaits_reading(&self, view: &View, all: &Observations, end: Ms) -> bool {
@@ -376,6 +415,18 @@ pub(super) fn met_after_fault(when: &str) -> Decision {
     )
 }
 
+/// Returns the first subject on which the condition was not observed to hold by the `deadline`.
+fn find_late(all: &Observations, deadline: Ms) -> Option<Subject> {
+    for (subject, observation) in all {
+        let is_in_time = observation.is_some_and(|last| last.truth == ConditionState::Holds && last.sent <= deadline);
+        if !is_in_time {
+            return Some(*subject);
+        }
+    }
+    None
+}
+
+/// Returns the first subject whose observation has this `truth`; for `None`, the first without an observation.
 fn find_subject(all: &Observations, truth: Option<ConditionState>) -> Option<Subject> {
     let found = all
         .iter()
@@ -397,19 +448,21 @@ fn find_violator(all: &Observations) -> Option<Subject> {
 /// Returns when the chain began to stall for longer than `max_stall` during a fault of the expectation of `step`,
 /// although it had a quorum.
 pub(super) fn find_stall_in_scope(view: &View, step: usize) -> Option<Ms> {
-    let stall_start = |tracked: &FaultTrack| {
-        let from = tracked.commits()?.grew.max(view.quorum.liveness().live_since?);
-        let active_until = tracked.active_until().unwrap_or(view.run.now());
-        let until = view.stall_confirmed_until()?.min(active_until);
-        (until.since(from) > view.quorum.stall_limit(&view.run)).then_some(from)
-    };
-    let scope = view
-        .scopes
-        .get(step)
-        .filter(|_| !view.run.is_disabled(Invariant::MaxStall))?;
-    scope
-        .ids()
-        .iter()
-        .flat_map(|id| view.faults.repetitions(id))
-        .find_map(stall_start)
+    if view.run.is_disabled(Invariant::MaxStall) {
+        return None;
+    }
+    let scope = view.scopes.get(step)?;
+    let mut faults = scope.ids().iter().flat_map(|id| view.faults.repetitions(id));
+    faults.find_map(|tracked| find_stall_during(view, tracked))
+}
+
+/// Returns the start of a stall that exceeded its limit while the fault was active and the chain had a quorum.
+fn find_stall_during(view: &View, tracked: &FaultTrack) -> Option<Ms> {
+    let from = tracked.commits()?.grew.max(view.quorum.liveness().live_since?);
+    let active_until = tracked.active_until().unwrap_or(view.run.now());
+    let until = view.stall_confirmed_until()?.min(active_until);
+    if until.since(from) <= view.quorum.stall_limit(&view.run) {
+        return None;
+    }
+    Some(from)
 }

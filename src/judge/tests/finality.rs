@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use super::*;
-use crate::expect::conditions::describe_finality;
+use crate::expect::progress::describe_finality;
 
 /// The number of sealers that gives a finality depth of three blocks.
 const SEALERS: usize = 3;

@@ -21,17 +21,20 @@ use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
 use crate::view::nodes::NodeId;
 
-/// How many heights the audit reads a second time, summed over the nodes: headers, and application states. A state
-/// takes one request, which may return the results of a whole block.
-const REREAD_BUDGET: [u64; 2] = [8000, 200];
+/// How many headers the audit reads a second time, summed over the nodes.
+const HEADER_BUDGET: u64 = 8000;
+/// The same for application states. A state takes one request, which may return the results of a whole block.
+const STATE_BUDGET: u64 = 200;
 /// The least number of heights that each node reports a second time, if the run has as many.
 const MIN_REREAD: u64 = 10;
 /// The most heights in one request. A node's height is not trusted to be small.
 const MAX_REQUESTED: usize = 2000;
 /// The most heights of one kind that are read from a node before a step stops it.
 const MAX_BEFORE_STOP: usize = 200;
-/// The most evenly spaced headers and states that are read a second time before a step stops a node.
-const REREAD_BEFORE_STOP: [u64; 2] = [100, 50];
+/// The most evenly spaced headers that are read a second time before a step stops a node.
+const HEADERS_BEFORE_STOP: u64 = 100;
+/// The same for application states.
+const STATES_BEFORE_STOP: u64 = 50;
 /// The audit does not try to read a node that claims more unread heights in a row than this.
 const MAX_UNREAD: u64 = 1_000_000;
 /// A node that reports this many new heights in a row and no header has failed to serve blocks that it had.
@@ -91,7 +94,10 @@ fn latest_height(view: &View, node: NodeId, query: Query) -> u64 {
     let Some(last) = view.nodes[node].polls().last() else {
         return 0;
     };
-    let executed = last.height.saturating_sub(u64::from(query == Query::AppState));
+    let executed = match query {
+        Query::AppState => last.height.saturating_sub(1),
+        _ => last.height,
+    };
     view.chain
         .final_height(last.height)
         .min(view.nodes[node].polls().finalized().unwrap_or(u64::MAX))
@@ -128,6 +134,7 @@ impl Audit {
     pub(super) fn mark_header_read(&mut self, view: &View, node: NodeId, header: &Header) {
         self.mark_read(node, Query::Headers, header.height);
         self.history.on_header(node, header.height);
+        // The chain's first block has no parent.
         if header.parent.is_empty() && header.height > first_height(view).max(view.chain.lowest_header().unwrap_or(0)) {
             self.reported.entry((node, Query::Headers)).or_default().lacks_parent = true;
         }
@@ -144,7 +151,8 @@ impl Audit {
         }
         unread_tips.push(tip);
         if unread_tips.len() == MAX_UNREAD_TIPS {
-            withheld.insert(unread_tips.remove(0)..=tip);
+            let oldest = unread_tips.remove(0);
+            withheld.insert(oldest..=tip);
         }
     }
 
@@ -179,7 +187,8 @@ impl Audit {
     /// Notes the states that the process of `node`, which has just exited, can no longer report.
     pub(super) fn mark_exit(&mut self, view: &View, node: NodeId) {
         self.history.on_exit(node);
-        let (first, last) = (first_height(view), latest_height(view, node, Query::AppState));
+        let first = first_height(view);
+        let last = latest_height(view, node, Query::AppState);
         if first > last {
             return;
         }
@@ -193,7 +202,8 @@ impl Audit {
     pub(super) fn requests_before_stop(&self, view: &View, node: NodeId, head: u64) -> Vec<AuditRequest> {
         let first = first_height(view);
         let nothing = Reported::default();
-        let (mut requests, mut rereads) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut rereads = Vec::new();
         for query in [Query::AppState, Query::Headers] {
             if head < first || !is_required(view, query) {
                 continue;
@@ -205,23 +215,23 @@ impl Audit {
             if reported.pruned_below <= first {
                 heights.insert(first);
             }
-            let request = |heights: BTreeSet<u64>| AuditRequest {
-                node: view.nodes[node].name().clone(),
-                query,
-                first,
-                heights: heights.into_iter().collect(),
-            };
             // The next process may serve again what this one has lost or changed.
             let lowest = first.max(reported.pruned_below);
-            let spacing = head.saturating_sub(lowest) / REREAD_BEFORE_STOP[usize::from(query == Query::AppState)] + 1;
+            let most = if query == Query::AppState {
+                STATES_BEFORE_STOP
+            } else {
+                HEADERS_BEFORE_STOP
+            };
+            let spacing = head.saturating_sub(lowest) / most + 1;
             let spaced = (lowest..=head).step_by(usize::try_from(spacing).unwrap_or(usize::MAX));
             let mut earlier: BTreeSet<u64> = spaced.collect();
             if query == Query::Headers {
                 earlier.extend(self.history.absent_heights(node).chain([head]));
             }
-            rereads.push(request(&earlier - &heights));
-            requests.push(request(heights));
+            rereads.push(build_request(view, node, query, first, &earlier - &heights));
+            requests.push(build_request(view, node, query, first, heights));
         }
+        // The step waits only for a limited time, so what has never been read comes first.
         requests.extend(rereads.into_iter().rev());
         requests
     }
@@ -252,34 +262,50 @@ impl Audit {
         self.last.get_or_insert(last);
     }
 
-    pub(super) fn requests(&self, view: &View, facts: &Facts) -> Vec<AuditRequest> {
-        let audited = self
-            .last
+    /// Returns the node, the query and the last height to report for all that is audited; empty before the audit.
+    fn audited(&self) -> impl Iterator<Item = (NodeId, Query, u64)> {
+        self.last
             .iter()
             .flatten()
-            .filter(|((_, query), _)| is_required(view, *query));
-        let is_feasible = |(key, last): &(&(NodeId, Query), &u64)| {
-            let unread = self.reported[*key].unread_ranges(first_height(view), **last);
-            unread.iter().all(|gap| gap.end() - gap.start() < MAX_UNREAD)
-        };
-        let requests = audited.filter(is_feasible).map(|(&(node_id, query), &last)| {
-            let mut heights = self.unread(view, node_id, query, last);
-            heights.extend(self.not_reread(view, node_id, query, last));
-            if heights.is_empty() && !self.is_compared(facts, node_id, query) {
-                heights.insert(latest_height(view, node_id, query));
+            .map(|(&(node, query), &last)| (node, query, last))
+    }
+
+    /// Returns the nodes that must report `query`, each with its last height.
+    fn audited_nodes(&self, query: Query) -> impl Iterator<Item = (NodeId, u64)> {
+        self.audited()
+            .filter(move |(_, of, _)| *of == query)
+            .map(|(node, _, last)| (node, last))
+    }
+
+    /// Returns what the audit must still read.
+    pub(super) fn requests(&self, view: &View, facts: &Facts) -> Vec<AuditRequest> {
+        let mut requests = Vec::new();
+        for (node, query, last) in self.audited() {
+            if !is_required(view, query) || !self.is_feasible(view, node, query, last) {
+                continue;
+            }
+            let mut heights = self.unread(view, node, query, last);
+            heights.extend(self.not_reread(view, node, query, last));
+            // If the nodes have pruned all that the others have read, only their latest heights can still overlap.
+            if heights.is_empty() && !self.is_compared(facts, node, query) {
+                heights.insert(latest_height(view, node, query));
             }
             // A node that prunes shows that by moving its lowest height.
-            if self.history.describe_unproven_pruning(view, node_id, query).is_some() {
+            if self.history.describe_unproven_pruning(view, node, query).is_some() {
                 heights.insert(first_height(view));
             }
-            AuditRequest {
-                node: view.nodes[node_id].name().clone(),
-                query,
-                first: saved::audited_heights(view, query).fold(first_height(view), u64::min),
-                heights: heights.into_iter().collect(),
+            if !heights.is_empty() {
+                let first = saved::audited_heights(view, query).fold(first_height(view), u64::min);
+                requests.push(build_request(view, node, query, first, heights));
             }
-        });
-        requests.filter(|request| !request.heights.is_empty()).collect()
+        }
+        requests
+    }
+
+    /// Whether the unread heights of `node` up to `last` are few enough to request them.
+    fn is_feasible(&self, view: &View, node: NodeId, query: Query, last: u64) -> bool {
+        let unread = self.reported[&(node, query)].unread_ranges(first_height(view), last);
+        unread.iter().all(|gap| gap.end() - gap.start() < MAX_UNREAD)
     }
 
     /// Returns the first heights up to `last` that `node` must report and has never reported.
@@ -305,12 +331,8 @@ impl Audit {
     /// Whether a height from the end of the run was reported both by `node_id` and by another one, or there is no
     /// other. Without this, nodes that prune quickly could pass without any comparison.
     fn is_compared(&self, facts: &Facts, node_id: NodeId, query: Query) -> bool {
-        let others = self
-            .last
-            .iter()
-            .flatten()
-            .filter(|((node, of), _)| *of == query && *node != node_id);
-        let Some(highest) = others.map(|(_, last)| *last).max() else {
+        let others = self.audited_nodes(query).filter(|(node, _)| *node != node_id);
+        let Some(highest) = others.map(|(_, last)| last).max() else {
             return true;
         };
         let own = self.last.as_ref().map_or(0, |last| last[&(node_id, query)]);
@@ -363,44 +385,40 @@ impl Audit {
         if matches!(invariant, Invariant::HashChange | Invariant::AppState) {
             missing.extend(self.not_reread(view, node, query, last));
         }
-        let is_unread = |(&(other, of), &last): (&(NodeId, Query), &u64)| {
-            of == query && !self.unread(view, other, query, last).is_empty()
+        let is_comparison = matches!(invariant, Invariant::Fork | Invariant::AppState);
+        let mut observed = if let Some(first) = missing.first() {
+            let heights = trialnet_model::count(missing.len(), "height");
+            format!("{heights} could not be read, starting at {first}")
+        } else if let Some(text) = self.history.describe_unproven_pruning(view, node, query) {
+            text
+        } else if invariant == Invariant::ParentLink && self.reported[&(node, query)].lacks_parent {
+            "its headers lack the hash of their parent".to_owned()
+        } else if !is_comparison || self.is_compared(facts, node, query) {
+            return Obligation::Evaluated;
+        } else if self.has_unread(view, query) {
+            // This node has reported everything, so the finding does not name it.
+            let observed = "too few nodes could be read for a comparison".to_owned();
+            return Obligation::unchecked(DraftFinding {
+                since: view.run.now(),
+                ..missing_data_draft(view, query, observed)
+            });
+        } else {
+            "no other node reported any of this node's last heights".to_owned()
         };
-        let observed = match missing.first() {
-            Some(first) => format!(
-                "{} could not be read, starting at {first}",
-                trialnet_model::count(missing.len() as u64, "height")
-            ),
-            None if let Some(text) = self.history.describe_unproven_pruning(view, node, query) => text,
-            None if invariant == Invariant::ParentLink && self.reported[&(node, query)].lacks_parent => {
-                "its headers lack the hash of their parent".to_owned()
-            }
-            None if !matches!(invariant, Invariant::Fork | Invariant::AppState)
-                || self.is_compared(facts, node, query) =>
-            {
-                return Obligation::Evaluated;
-            }
-            None if self.last.iter().flatten().any(is_unread) => {
-                let observed = "too few nodes could be read for a comparison".to_owned();
-                return Obligation::unchecked(DraftFinding {
-                    since: view.run.now(),
-                    ..missing_data_draft(view, query, observed)
-                });
-            }
-            None => "no other node reported any of this node's last heights".to_owned(),
-        };
-        let draft = missing_data_draft(
-            view,
-            query,
-            observed + &view.nodes.describe_invalid_response(node, query),
-        );
+        observed.push_str(&view.nodes.describe_invalid_response(node, query));
+        let draft = missing_data_draft(view, query, observed);
         Obligation::unchecked(draft.on_node(node).at_height(missing.first().copied()))
+    }
+
+    /// Whether any audited node has a height for which it has never reported `query`.
+    fn has_unread(&self, view: &View, query: Query) -> bool {
+        self.audited_nodes(query)
+            .any(|(node, last)| !self.unread(view, node, query, last).is_empty())
     }
 
     /// Describes the audited heights, such as `heights 1-212 (validator-2 pruned 1-150)`.
     fn describe_extent(&self, view: &View, invariant: Invariant, query: Query) -> String {
-        let audited = || self.last.iter().flatten().filter(|((_, of), _)| *of == query);
-        let Some(last) = audited().map(|(_, last)| *last).max() else {
+        let Some(last) = self.audited_nodes(query).map(|(_, last)| last).max() else {
             return String::new();
         };
         let first = first_height(view);
@@ -409,30 +427,47 @@ impl Audit {
         if matches!(invariant, Invariant::HashChange | Invariant::AppState) && sampled <= last - first {
             extent = format!("{extent}, {sampled} of them read again");
         }
-        if let skipped @ 1.. = self.skipped.count(first, last) {
+        let skipped = self.skipped.count(first, last);
+        if skipped > 0 {
             extent = format!("{extent}, {skipped} without a block");
         }
-        let unread = audited().flat_map(|(key, _)| self.reported[key].unread_at_exit.iter());
-        if let unread @ 1.. = unread.map(|heights| heights.end() - heights.start() + 1).sum::<u64>() {
+        let mut unread = 0;
+        for (node, _) in self.audited_nodes(query) {
+            for heights in self.reported[&(node, query)].unread_at_exit.iter() {
+                unread += heights.end() - heights.start() + 1;
+            }
+        }
+        if unread > 0 {
             extent = format!("{extent}, {unread} unread when a node stopped");
         }
-        let pruning: Vec<_> = audited()
-            .map(|(key, _)| (key.0, self.reported[key].pruned_below))
-            .filter(|(_, below)| *below > first)
-            .collect();
-        if let Some(below) = pruning.iter().map(|(_, below)| *below).max() {
-            let names = trialnet_model::list(&view.nodes.names(pruning.iter().map(|(node, _)| node)), 2);
-            let pruned = first..=last.min(below - 1);
-            let was_read =
-                |(node, _): &(NodeId, u64)| self.reported[&(*node, query)].ever.gaps(&pruned).next().is_none();
-            let verb = if pruning.iter().all(was_read) {
-                "later pruned"
-            } else {
-                "pruned"
-            };
-            extent = format!("{extent} ({names} {verb} {first}-{})", pruned.end());
+        if let Some(pruning) = self.describe_pruning(view, query, first, last) {
+            extent = format!("{extent} ({pruning})");
         }
         extent
+    }
+
+    /// Describes the nodes that have pruned heights from `first` to `last`: `validator-2 pruned 1-150`.
+    fn describe_pruning(&self, view: &View, query: Query, first: u64, last: u64) -> Option<String> {
+        let mut nodes: Vec<NodeId> = self.audited_nodes(query).map(|(node, _)| node).collect();
+        nodes.retain(|node| self.reported[&(*node, query)].pruned_below > first);
+        let reports = nodes.iter().map(|node| &self.reported[&(*node, query)]);
+        let below = reports.clone().map(|reported| reported.pruned_below).max()?;
+        let pruned = first..=last.min(below - 1);
+        let was_read = reports
+            .clone()
+            .all(|reported| reported.ever.gaps(&pruned).next().is_none());
+        let verb = if was_read { "later pruned" } else { "pruned" };
+        let names = trialnet_model::list(&view.nodes.names(&nodes), 2);
+        Some(format!("{names} {verb} {first}-{}", pruned.end()))
+    }
+}
+
+fn build_request(view: &View, node: NodeId, query: Query, first: u64, heights: BTreeSet<u64>) -> AuditRequest {
+    AuditRequest {
+        node: view.nodes[node].name().clone(),
+        query,
+        first,
+        heights: heights.into_iter().collect(),
     }
 }
 
@@ -440,8 +475,12 @@ impl Audit {
 /// the newest ones and evenly spaced older ones, in equal parts.
 fn sample_heights(view: &View, query: Query, last: u64) -> BTreeSet<u64> {
     let first = first_height(view);
-    let budget =
-        (REREAD_BUDGET[usize::from(query == Query::AppState)] / view.nodes.chain_nodes().len() as u64).max(MIN_REREAD);
+    let total = if query == Query::AppState {
+        STATE_BUDGET
+    } else {
+        HEADER_BUDGET
+    };
+    let budget = (total / view.nodes.chain_nodes().len() as u64).max(MIN_REREAD);
     if last - first < budget {
         return (first..=last).collect();
     }

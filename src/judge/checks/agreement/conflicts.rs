@@ -76,14 +76,15 @@ impl Facts {
     /// Checks that the parent of a `header` is the block that `node` has reported below it.
     pub(super) fn check_parent(&mut self, view: &View, node: NodeId, header: &Header, ledger: &mut Ledger) {
         let Header { height, ref hash, .. } = *header;
-        let mut record =
-            |invariant, evaluation| ledger.record(view, CheckId::Invariant(invariant), Some(node), evaluation);
+        let check = CheckId::Invariant(Invariant::ParentLink);
         // If the block holds evidence, that has a record of its own.
-        record(Invariant::DoubleSign, Evaluation::Fine);
-        record(Invariant::Coverage, Evaluation::Fine);
+        for invariant in [Invariant::DoubleSign, Invariant::Coverage] {
+            ledger.record(view, CheckId::Invariant(invariant), Some(node), Evaluation::Fine);
+        }
         // The audit reports a header without a parent, unless it is the first.
         if height < 2 || header.parent.is_empty() || view.run.is_disabled(Invariant::ParentLink) {
-            return record(Invariant::ParentLink, Evaluation::Fine);
+            ledger.record(view, check, Some(node), Evaluation::Fine);
+            return;
         }
         if header.parent == header.hash {
             let expected = "a parent other than the block itself";
@@ -93,8 +94,9 @@ impl Facts {
                 expected,
                 format!("block and parent {hash}"),
             );
-            record(Invariant::ParentLink, draft.on_node(node).at_height(height).into());
+            ledger.report(view, check, draft.on_node(node).at_height(height));
         }
+        // A mismatch is only stored, because a fork at the previous height may yet explain it.
         if let Some(below) = self.blocks.hash_from(node, height - 1)
             && below != header.parent
             && self.disputes.mismatches.len() < MAX_MISMATCHES
@@ -109,7 +111,7 @@ impl Facts {
             });
             self.disputes.changed = true;
         } else {
-            record(Invariant::ParentLink, Evaluation::Fine);
+            ledger.record(view, check, Some(node), Evaluation::Fine);
         }
     }
 
@@ -120,6 +122,7 @@ impl Facts {
         }
         self.disputes.changed = false;
         let mut entries = self.findings(view);
+        // `insert` returns false for a finding that an earlier call has returned.
         let announced = &mut self.disputes.announced;
         entries.retain(|entry| announced.insert((entry.draft.code.to_string(), entry.draft.node)));
         entries
@@ -131,43 +134,35 @@ impl Facts {
         if view.run.closed().is_some() {
             return true;
         }
-        let is_missing = |node: NodeId, conflict: &Conflict| {
-            view.exemptions().of_rpc(node).is_none()
-                && !conflict.groups.iter().any(|group| group.members.contains(node))
-        };
-        let all_reported = |conflict: &Conflict| view.nodes.ids_where(|node| is_missing(node, conflict)).is_empty();
+        let now = view.run.now();
         // A status response has only the hash, and the header follows. The finding ends the run.
-        let lacks_header = |conflict: &Conflict| conflict.groups.iter().any(|group| group.header.is_none());
-        let mut forks = self
-            .blocks
-            .conflicts
-            .values()
-            .filter(|conflict| conflict.is_between_nodes());
-        let awaits_header = forks
-            .next()
-            .is_some_and(|first| lacks_header(first) && view.run.now() <= first.since + CONFLICT_WAIT);
-        let is_due = |conflict: &Conflict| {
-            view.run.now() > conflict_deadline(conflict) || all_reported(conflict) && !awaits_header
-        };
-        // A second report of the previous height shows whether that height is the wrong one.
-        let is_decided = |link: &ParentMismatch| {
-            view.run.now() > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2
-        };
+        let awaits_header = conflicts_between_nodes(&self.blocks).next().is_some_and(|fork| {
+            fork.groups.iter().any(|group| group.header.is_none()) && now <= fork.since + CONFLICT_WAIT
+        });
+        for conflict in self.hash_conflicts() {
+            if now > conflict_deadline(conflict) || (!awaits_header && have_all_reported(view, conflict)) {
+                return true;
+            }
+        }
         // Different results usually follow from different states, which are read later and say more.
-        let is_overdue = |conflict: &Conflict| view.run.now() > conflict_deadline(conflict);
-        self.hash_conflicts().any(is_due)
-            || conflicts_between_nodes(&self.transactions).any(is_overdue)
-            || self.parent_mismatches().any(is_decided)
+        if conflicts_between_nodes(&self.transactions).any(|conflict| now > conflict_deadline(conflict)) {
+            return true;
+        }
+        // A second report of the previous height shows whether that height is the wrong one.
+        self.parent_mismatches()
+            .any(|link| now > link.since + CONFLICT_WAIT || self.blocks.reporter_count(link.height - 1) >= 2)
     }
 
     /// Returns the next time at which a hash conflict is reported even if some nodes' hashes are missing; `None` if no
     /// conflict is waiting to be reported.
     pub(crate) fn deadline(&self, view: &View) -> Option<Ms> {
+        if !self.disputes.changed {
+            return None;
+        }
         let conflicts = self.hash_conflicts().chain(conflicts_between_nodes(&self.transactions));
         let conflicts = conflicts.map(conflict_deadline);
         let links = self.parent_mismatches().map(|link| link.since + CONFLICT_WAIT);
-        let due = conflicts.chain(links).filter(|due| *due >= view.run.now()).min();
-        due.filter(|_| self.disputes.changed)
+        conflicts.chain(links).filter(|due| *due >= view.run.now()).min()
     }
 
     fn hash_conflicts(&self) -> impl Iterator<Item = &Conflict> {
@@ -177,8 +172,10 @@ impl Facts {
     /// Returns the headers whose parent hash is wrong, except where a fork at the previous height explains the
     /// mismatch.
     fn parent_mismatches(&self) -> impl Iterator<Item = &ParentMismatch> {
-        let undisputed = |link: &&ParentMismatch| !self.blocks.conflicts.contains_key(&(link.height - 1));
-        self.disputes.mismatches.iter().filter(undisputed)
+        self.disputes
+            .mismatches
+            .iter()
+            .filter(|link| !self.blocks.conflicts.contains_key(&(link.height - 1)))
     }
 
     /// Derives the findings about conflicts between nodes and about wrong parent hashes: one per code and node.
@@ -215,8 +212,8 @@ impl Facts {
 
     fn add_mismatch_findings(&self, log: &mut Vec<FindingEntry>) {
         for link in self.parent_mismatches() {
-            let (below, previous) = (&link.below, link.height - 1);
-            let expected = format!("parent {below}, as this node reported for height {previous}");
+            let previous = link.height - 1;
+            let expected = format!("parent {}, as this node reported for height {previous}", link.below);
             let observed = format!("parent {}", link.parent);
             let draft = DraftFinding::new(FindingCode::SafetyParentLink, link.since, expected, observed);
             FindingEntry::new(draft.on_node(link.node).at_height(link.height), link.faults.clone()).merge_into(log);
@@ -227,27 +224,24 @@ impl Facts {
     /// nothing breaks.
     fn add_conflict_findings(&self, view: &View, table: &AgreementTable, kind: Kind, log: &mut Vec<FindingEntry>) {
         let (_, code) = kind.conflict();
-        let conflicts = table
-            .conflicts
-            .iter()
-            .filter(|(_, conflict)| conflict.is_between_nodes());
-        // In a tie, suspect the nodes that are in the minority at another height, or that contradict themselves.
-        let clear = conflicts.clone().filter(|(_, conflict)| !conflict.is_tied());
-        let minorities = clear.flat_map(|(_, conflict)| conflict.split_majority(&BTreeSet::new()).1);
-        let mut suspects: BTreeSet<NodeId> = minorities.flat_map(|group| group.members.iter()).collect();
-        suspects.extend(self.parent_mismatches().map(|link| link.node));
-        let mut disputed: Vec<_> = conflicts
-            .map(|(key, conflict)| (self.locate(kind, *key), conflict))
-            .collect();
+        let suspects = self.find_suspects(table);
+        let mut disputed = Vec::new();
+        for (key, conflict) in &table.conflicts {
+            if conflict.is_between_nodes() {
+                disputed.push((self.locate(kind, *key), conflict));
+            }
+        }
+        // The first finding stays, and later ones count as its repetitions. Transactions are not keyed by height.
         disputed.sort_by_key(|((height, _), _)| *height);
         for ((height, requirement), conflict) in disputed {
             let (majority, others) = conflict.split_majority(&suspects);
             let expected = format!("{requirement}: {}", self.describe_group(view, majority));
             for group in others {
                 let draft = DraftFinding::new(code, conflict.since, &expected, self.describe_group(view, group));
-                let blamed = match group.rank(&suspects) < majority.rank(&suspects) {
-                    true => select_blamed(view, group).map(Some).collect(),
-                    false => vec![None],
+                let blamed = if group.rank(&suspects) < majority.rank(&suspects) {
+                    select_blamed(view, group).map(Some).collect()
+                } else {
+                    vec![None]
                 };
                 for node in blamed {
                     let faults = conflict.faults.clone().unwrap_or_default();
@@ -258,6 +252,19 @@ impl Facts {
         if let Some(entry) = log.last_mut() {
             entry.repeats += table.overflow;
         }
+    }
+
+    /// Returns the nodes that lose a tie: those that are in the minority at another height, or contradict themselves.
+    fn find_suspects(&self, table: &AgreementTable) -> BTreeSet<NodeId> {
+        let mut suspects: BTreeSet<NodeId> = self.parent_mismatches().map(|link| link.node).collect();
+        for conflict in conflicts_between_nodes(table) {
+            if conflict.is_tied() {
+                continue;
+            }
+            let (_, minorities) = conflict.split_majority(&BTreeSet::new());
+            suspects.extend(minorities.iter().flat_map(|group| group.members.iter()));
+        }
+        suspects
     }
 
     /// Returns the height of the conflict with this `key`, and what the nodes must agree on.
@@ -273,19 +280,30 @@ impl Facts {
 
     fn describe_group(&self, view: &View, group: &Group) -> String {
         let names = group.members.iter().map(|node| view.nodes[node].name().clone());
-        let mut text = format!("{} from {}", group.hash, join_list(names));
-        text.extend(group.header.as_deref().map(|header| {
-            let field = |name: &str, value: &str| (!value.is_empty()).then(|| format!(", {name} {value}"));
-            let (parent, time) = (field("parent", &header.parent), field("time", &header.time));
-            let fields: String = parent.into_iter().chain(time).collect();
-            format!(" (height {}{fields})", header.height)
-        }));
-        text
+        let text = format!("{} from {}", group.hash, join_list(names));
+        let Some(header) = &group.header else {
+            return text;
+        };
+        let mut fields = vec![format!("height {}", header.height)];
+        for (name, value) in [("parent", &header.parent), ("time", &header.time)] {
+            if !value.is_empty() {
+                fields.push(format!("{name} {value}"));
+            }
+        }
+        format!("{text} ({})", fields.join(", "))
     }
 }
 
 fn conflicts_between_nodes(table: &AgreementTable) -> impl Iterator<Item = &Conflict> {
     table.conflicts.values().filter(|conflict| conflict.is_between_nodes())
+}
+
+/// Whether every node that is expected to respond has reported its value for the key of `conflict`.
+fn have_all_reported(view: &View, conflict: &Conflict) -> bool {
+    let missing = view.nodes.ids_where(|node| {
+        view.exemptions().of_rpc(node).is_none() && !conflict.groups.iter().any(|group| group.members.contains(node))
+    });
+    missing.is_empty()
 }
 
 /// Returns the nodes of a minority that get a finding. A node that a fault starts is Byzantine on purpose, so it gets
@@ -300,8 +318,10 @@ fn select_blamed(view: &View, group: &Group) -> impl Iterator<Item = NodeId> {
 
 /// Returns the time at which a conflict is reported even if some nodes have not reported a hash for its height.
 fn conflict_deadline(conflict: &Conflict) -> Ms {
-    match conflict.is_tied() {
-        true => conflict.since + TIED_CONFLICT_WAIT,
-        false => conflict.since + CONFLICT_WAIT,
-    }
+    let wait = if conflict.is_tied() {
+        TIED_CONFLICT_WAIT
+    } else {
+        CONFLICT_WAIT
+    };
+    conflict.since + wait
 }

@@ -127,6 +127,7 @@ impl Facts {
         if let Some(conflict) = table.conflicts.get_mut(&fact.key)
             && result != HashMatch::Agrees
         {
+            // The finding is derived later, when these faults may have ended.
             conflict.faults.get_or_insert_with(|| view.faults.active_ids());
             self.disputes.mark_changed();
         }
@@ -140,11 +141,13 @@ impl Facts {
             }
             ledger.report(view, check, draft.on_node(node).at_height(fact.height));
         } else if fact.kind == Kind::Block {
-            ledger.record(view, fact.kind.change().0, Some(node), Evaluation::Fine);
+            let (check, _) = fact.kind.change();
+            ledger.record(view, check, Some(node), Evaluation::Fine);
         }
         // The checks of the other kinds hold on evidence of their own.
         if result == HashMatch::Agrees && matches!(fact.kind, Kind::Block | Kind::State) {
-            ledger.record(view, fact.kind.conflict().0, Some(node), Evaluation::Fine);
+            let (check, _) = fact.kind.conflict();
+            ledger.record(view, check, Some(node), Evaluation::Fine);
         }
         result
     }
@@ -169,6 +172,7 @@ impl Facts {
     /// Discards what `node` has reported from `height` on, as far as a finding with `code` explains it. Another block
     /// leads to other states and results, but those justify no other block.
     pub(super) fn forget(&mut self, node: NodeId, height: u64, code: FindingCode) {
+        // Transactions are keyed by their hash, not by a height, so all of them are discarded.
         self.transactions.forget(node, 0);
         self.disputed_txs
             .retain(|key, _| self.transactions.conflicts.contains_key(key));

@@ -71,10 +71,13 @@ impl History {
             let loses_writes = tracked.impact().discards_writes() || tracked.impact().blocks_writes();
             loses_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
         });
-        let may_be_damaged = has_disk_fault || process.start_height() >= below.saturating_sub(1).max(1);
+        // A process that started below the boundary has written the missing heights itself, so no restart lost them.
+        let predates_process = process.start_height() >= below.saturating_sub(1).max(1);
+        let may_be_damaged = has_disk_fault || predates_process;
         // Damage does not follow the chain's tip.
         let was_seen_to_prune = self.boundaries.get(&(node, query)).is_some_and(|previous| {
-            previous.is_proven || previous.process == process.started_at() && previous.below < below
+            let has_moved = previous.process == process.started_at() && previous.below < below;
+            previous.is_proven || has_moved
         });
         let is_stated = match answer {
             PrunedAnswer::Declared => true,
@@ -90,7 +93,10 @@ impl History {
             may_be_damaged,
         };
         self.boundaries.insert((node, query), boundary);
-        if let Some(absence) = self.absences.get_mut(&node).filter(|_| query == Query::Headers) {
+        // The blocks below the boundary are no longer a hole.
+        if query == Query::Headers
+            && let Some(absence) = self.absences.get_mut(&node)
+        {
             absence.since.retain(|height, _| *height >= below);
         }
     }
@@ -123,6 +129,7 @@ impl History {
         if own.is_proven || !own.has_served {
             return None;
         }
+        // Another node with a similar boundary and undamaged data shows that the chain prunes.
         for (&(other, of), boundary) in &self.boundaries {
             let is_witness = other != node && of == query && (boundary.is_proven || !boundary.may_be_damaged);
             // The nodes are not asked at the same height.
@@ -160,8 +167,11 @@ impl History {
         let absence = self.absences.entry(node).or_default();
         // Only the heights between two that the node serves now are a hole.
         let served_now = &absence.served | served.in_audit;
-        let between = served_now.first().zip(served_now.last());
-        let between = between.map_or(0..0, |(lowest, highest)| *lowest.start()..*highest.end());
+        let between = match (served_now.first(), served_now.last()) {
+            (Some(lowest), Some(highest)) => *lowest.start()..*highest.end(),
+            _ => 0..0,
+        };
+        // The confirmation must fit into the time that the audit has.
         let confirmation = LOSS_CONFIRMATION.min(Ms(view.run.plan().timeouts.settle.0 / 2));
         let mut lost = Vec::new();
         for &height in heights {
@@ -173,7 +183,8 @@ impl History {
                 lost.push(height);
             }
         }
-        let (&first, &last) = (lost.first()?, lost.last()?);
+        let first = *lost.first()?;
+        let last = *lost.last()?;
         let expected = "the node serves the blocks that it has served before";
         let observed = format!(
             "it lacks {} from height {first} to {last}, but serves older and newer ones: {detail}",

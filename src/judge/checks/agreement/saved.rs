@@ -66,16 +66,18 @@ pub(super) fn compare(view: &View, node: NodeId, query: Query, (height, hash): (
 
 /// Returns a sample of the final hashes that a quorum has reached, including those that this run has inherited.
 pub(crate) fn select_for_saving(view: &View, facts: &Facts) -> SavedHashes {
-    let select = |query| {
-        let inherited = saved_hashes(view, query).iter();
-        let mut all: BTreeMap<_, _> = inherited.map(|(height, hash)| (*height, hash.as_str())).collect();
-        all.extend(facts.table(query).undisputed(view.chain.quorum_height()));
-        sample(&all.into_iter().collect::<Vec<_>>(), MAX_SAVED)
-            .map(|(height, hash)| (*height, (*hash).to_owned()))
-            .collect()
-    };
     SavedHashes {
-        blocks: select(Query::Headers),
-        states: select(Query::AppState),
+        blocks: select_hashes(view, facts, Query::Headers),
+        states: select_hashes(view, facts, Query::AppState),
     }
+}
+
+fn select_hashes(view: &View, facts: &Facts, query: Query) -> Vec<(u64, String)> {
+    let inherited = saved_hashes(view, query).iter();
+    let mut by_height: BTreeMap<_, _> = inherited.map(|(height, hash)| (*height, hash.as_str())).collect();
+    by_height.extend(facts.table(query).undisputed(view.chain.quorum_height()));
+    let all = Vec::from_iter(by_height);
+    sample(&all, MAX_SAVED)
+        .map(|&(height, hash)| (height, hash.to_owned()))
+        .collect()
 }

@@ -32,16 +32,17 @@ impl SkippedHeights {
             unresolved.insert(header.height, header.parent.clone());
         }
         // The header may be the child above a gap, and the parent below the next one.
-        for child in unresolved
+        let children: Vec<u64> = unresolved
             .range(header.height..)
             .take(2)
             .map(|(height, _)| *height)
-            .collect::<Vec<_>>()
-        {
+            .collect();
+        for child in children {
             let Some((below, hash)) = blocks.highest_below(node, child) else {
                 continue;
             };
             if below + 1 == child {
+                // There is no gap. Whether the link is right is a matter for `parent-link`.
                 unresolved.remove(&child);
             } else if hash == unresolved[&child] {
                 unresolved.remove(&child);
@@ -63,9 +64,14 @@ impl SkippedHeights {
     /// Counts the heights from `first` to `last` that any node proves to have no block.
     pub(super) fn count(&self, first: u64, last: u64) -> u64 {
         let all = RangeInclusiveSet::from_iter(self.by_node.keys().flat_map(|node| self.of(*node)));
-        let length = |from: u64, to: u64| to.checked_sub(from).map_or(0, |difference| difference + 1);
-        all.iter()
-            .map(|heights| length(first.max(*heights.start()), last.min(*heights.end())))
-            .sum()
+        let mut count = 0;
+        for heights in all.iter() {
+            let from = first.max(*heights.start());
+            let to = last.min(*heights.end());
+            if from <= to {
+                count += to - from + 1;
+            }
+        }
+        count
     }
 }

@@ -96,6 +96,7 @@ pub(crate) struct Conflict {
     pub(crate) faults: Option<Vec<String>>,
     /// The nodes grouped by the hash that they reported, in order of first observation.
     pub(crate) groups: Vec<Group>,
+    /// By node: the index in `groups` of the hash that it reported last.
     last: BTreeMap<NodeId, usize>,
 }
 
@@ -146,6 +147,7 @@ impl AgreementTable {
         if self.rows.len() >= MAX_ROWS {
             self.thin_out();
         }
+        // Each new height ages out the header of one old height.
         if !self.rows.contains_key(&height)
             && let Some(old) = height.checked_sub(KEEP_HEADERS).and_then(|old| self.rows.get_mut(&old))
         {
@@ -154,10 +156,15 @@ impl AgreementTable {
         let row = self.rows.entry(height).or_insert_with(|| Group::new(hash));
         if *row.hash == *hash {
             row.add(node, header);
-
             return HashMatch::Agrees;
         }
-        let previous = row.members.contains(node).then(|| row.hash.to_string());
+        let result = if row.members.contains(node) {
+            HashMatch::Changed {
+                previous: row.hash.to_string(),
+            }
+        } else {
+            HashMatch::Differs
+        };
         if self.conflicts.len() < KEEP_CONFLICTS {
             let mut conflict = Conflict {
                 since: at,
@@ -172,7 +179,7 @@ impl AgreementTable {
             // Do not mark the node: it would count as agreeing with the others.
             self.overflow += 1;
         }
-        previous.map_or(HashMatch::Differs, |previous| HashMatch::Changed { previous })
+        result
     }
 
     /// Removes the lower half of the rows, except those with a conflict and the multiples of a power of two.
@@ -200,6 +207,7 @@ impl AgreementTable {
         for (_, row) in self.rows.range_mut(first..) {
             row.members.remove(node);
         }
+        // Rebuild each disputed height from the last reports of the other nodes.
         for (height, conflict) in self.conflicts.split_off(&first) {
             self.rows.remove(&height);
             let others = conflict.last.iter().filter(|(other, _)| **other != node);
@@ -267,11 +275,13 @@ impl AgreementTable {
 
 impl Conflict {
     fn insert(&mut self, node: NodeId, hash: &str, header: Option<&Header>) -> HashMatch {
-        let at = self.groups.iter().position(|group| *group.hash == *hash);
-        let at = at.unwrap_or_else(|| {
-            self.groups.push(Group::new(hash));
-            self.groups.len() - 1
-        });
+        let at = match self.groups.iter().position(|group| *group.hash == *hash) {
+            Some(at) => at,
+            None => {
+                self.groups.push(Group::new(hash));
+                self.groups.len() - 1
+            }
+        };
         self.groups[at].add(node, header);
         match self.last.insert(node, at) {
             Some(before) if before != at => HashMatch::Changed {
@@ -284,22 +294,25 @@ impl Conflict {
 
     /// Whether nodes differ from each other, as opposed to nodes that have all changed their hash in the same way.
     pub(crate) fn is_between_nodes(&self) -> bool {
-        let has_every_node = |group: &Group| group.members.len() == self.last.len();
-        !self.groups.iter().all(has_every_node) || self.last.values().min() != self.last.values().max()
+        let all_reported_every_hash = self.groups.iter().all(|group| group.members.len() == self.last.len());
+        let all_ended_at_one_hash = self.last.values().min() == self.last.values().max();
+        !(all_reported_every_hash && all_ended_at_one_hash)
     }
 
     /// Whether the largest groups are the same size, so that the conflict does not show which nodes are wrong.
     pub(crate) fn is_tied(&self) -> bool {
-        let sizes = || self.groups.iter().map(|group| group.members.len());
-        let largest = sizes().max();
-        sizes().filter(|size| Some(*size) == largest).count() > 1
+        let sizes = self.groups.iter().map(|group| group.members.len());
+        let largest = sizes.clone().max();
+        sizes.filter(|size| Some(*size) == largest).count() > 1
     }
 
     /// Returns the first group with the highest [`Group::rank`], and the remaining groups.
     pub(crate) fn split_majority(&self, suspects: &BTreeSet<NodeId>) -> (&Group, Vec<&Group>) {
-        let rank = |at: &usize| (self.groups[*at].rank(suspects), Reverse(*at));
-        let largest = (0..self.groups.len()).max_by_key(rank).unwrap_or(0);
-        let others = self.groups.iter().enumerate().filter(|(at, _)| *at != largest);
-        (&self.groups[largest], others.map(|(_, group)| group).collect())
+        let mut groups: Vec<&Group> = self.groups.iter().collect();
+        let majority = (0..groups.len())
+            .max_by_key(|&at| (groups[at].rank(suspects), Reverse(at)))
+            .unwrap_or(0);
+        let majority = groups.remove(majority);
+        (majority, groups)
     }
 }

@@ -39,11 +39,12 @@ impl Versions {
         let Record::Upgrade { id, node, state, .. } = record else {
             return;
         };
-        let (Some(node), Some(step)) = (view.nodes.id_of(node), view.run.upgrade_step(id)) else {
-            return;
-        };
+        let Some(node) = view.nodes.id_of(node) else { return };
+        let Some(step) = view.run.upgrade_step(id) else { return };
         match state {
-            UpgradeState::Begun | UpgradeState::Failed { .. } => drop(self.by_node.remove(&node)),
+            UpgradeState::Begun | UpgradeState::Failed { .. } => {
+                self.by_node.remove(&node);
+            }
             UpgradeState::Verified { reported_version } if !reported_version.is_empty() => {
                 self.count += 1;
                 let verified = Verified {

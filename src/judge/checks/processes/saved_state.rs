@@ -80,7 +80,10 @@ fn find_new_words(view: &View, node: NodeId) -> Option<BTreeSet<String>> {
     let mut saved = Settings::of(&plan.saved_plan()?.network, view.nodes[node].name())?;
     // A saved plan also has the keys that the chain has detected. A key that is gone has its default.
     saved.config.retain(|key, _| own.config.contains_key(key));
-    (own != saved).then(|| &own.words() - &saved.words())
+    if own == saved {
+        return None;
+    }
+    Some(&own.words() - &saved.words())
 }
 
 /// The settings with which a node starts, apart from its binary.

@@ -1,0 +1,54 @@
+//! The title of a step in findings and in the report.
+
+use trialnet_model::plan::upgrade::KeyMove;
+use trialnet_model::{Action, Snapshot, Step};
+
+use crate::expect::define::describe_condition;
+use crate::text::join_list;
+
+/// Returns the ID or the name of `step`, or else describes it briefly.
+pub(crate) fn step_title(step: &Step) -> String {
+    if let Some(title) = step.id.as_ref().or(step.name.as_ref()) {
+        return title.clone();
+    }
+    if let Some(change) = &step.change {
+        return change.change.to_string();
+    }
+
+    fn list(names: &[String]) -> String {
+        join_list(names.iter().cloned())
+    }
+    match &step.action {
+        Action::Resource(check) => format!("expect {check}"),
+        Action::Fault(fault) => fault.keyword().to_owned(),
+        Action::Start { nodes } => format!("start {}", list(nodes)),
+        Action::Heal { faults } => format!("heal {}", list(faults)),
+        Action::Remote(remote) => format!("{} in {}", remote.keyword, remote.network),
+        Action::Wait(time) => format!("wait {time}"),
+        Action::Load(load) => format!("load of {}", load.describe_rate()),
+        Action::Run(run) => format!("run {}", run.command),
+        Action::Tx(tx) => format!("transaction to {}", tx.node),
+        Action::Evict { nodes, drain } => {
+            let name = if *drain { "drain" } else { "eviction" };
+            format!("{name} of {} is blocked", nodes.join(", "))
+        }
+        Action::CorruptFiles(corrupt) => format!("corrupt {} of {}", corrupt.file, list(&corrupt.nodes)),
+        Action::Snapshot(Snapshot { id, nodes, restore, .. }) => {
+            let name = if *restore { "restore snapshot" } else { "snapshot" };
+            format!("{name} {id} of {}", list(nodes))
+        }
+        Action::Mine { node, .. } => format!("mine on {node}"),
+        Action::ApiOutage(time) => format!("API server outage for {time}"),
+        Action::Upgrade(upgrade) => match &upgrade.keys {
+            Some(KeyMove { from, to, .. }) => format!("move the key of {from} to {to}"),
+            None => format!("upgrade to {}", upgrade.to),
+        },
+        Action::Membership(membership) => {
+            let changes = membership.changes.iter();
+            let changes = changes.map(|change| format!("{}={}", change.validator, change.power));
+            format!("validators {}", join_list(changes))
+        }
+        Action::Join { id, .. } => format!("join {id}"),
+        Action::Expect(expect) => format!("expect {}", describe_condition(expect)),
+    }
+}
