@@ -3,26 +3,26 @@
 //! A run that did not pass shows its most severe finding with the evidence, and the command to reproduce it. A brief
 //! summary follows the lines of the steps, and fits on a screen. A full one also has the checks, steps and faults.
 
+mod reproduce;
+mod rows;
+
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::definition::Definition;
-use trialnet_model::duration::{format_seconds, format_short};
+use trialnet_model::duration::format_seconds;
 use trialnet_model::error::InfraCode;
-use trialnet_model::plan::secrets;
-use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::series::BuiltinSeries;
-use trialnet_model::verdict::{
-    FaultReport, FinalityReport, Finding, MoveReport, ObligationState, Report, StepEnd, UpgradeReport, Verdict,
-};
-use trialnet_model::{Action, BackendKind, Invariant, Ms, Plan, ScenarioPlan, Step, StepQuorum, count};
+use trialnet_model::verdict::{FaultReport, Finding, ObligationState, Report, StepEnd, Verdict};
+use trialnet_model::{Ms, Plan, ScenarioPlan, count};
 
+use self::reproduce::reproduce_command;
+use self::rows::{format_coverage, format_fault, format_finality, format_migrations, format_upgrade, undeclared_halts};
 use crate::describe::step_result;
 use crate::logs::quotes::Quotes;
-use crate::node_names::format_node_names;
 use crate::outcome::check_outcome;
 use crate::run_dir::{PLAN, RECORDS, REPLAY, network_path, short_path};
 use crate::step_lines::{describe_overlap, label};
@@ -262,34 +262,6 @@ pub fn format_leftovers(leftovers: &[String]) -> Option<String> {
     (!leftovers.is_empty()).then_some(text)
 }
 
-/// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
-fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
-    let only = prefixed(" --only ", (!plan.matrix.is_empty()).then_some(&plan.scenario));
-    // A matrix seed is part of the run's name.
-    let seed = prefixed(" --seed ", (!plan.matrix.contains_key("seed")).then_some(report.seed));
-    let backend = Some(report.backend).filter(|backend| *backend != BackendKind::default());
-    let backend = prefixed(" --backend ", backend.map(BackendKind::as_str));
-    let settings = prefixed(" --cluster-file ", plan.kubernetes.cluster_file.as_deref().map(quote));
-    let namespace = prefixed(" --namespace ", plan.kubernetes.namespace.as_ref());
-    let mut params = Vec::new();
-    for (name, value) in &plan.params {
-        // The command reads a masked value from the environment again.
-        let mut masked = secrets::referenced_variables(value.as_str().unwrap_or_default());
-        let is_from_environment = masked.any(|source| !source.starts_with("params."));
-        if !is_from_environment && !plan.matrix.contains_key(&format!("params.{name}")) {
-            params.push(format!(
-                " --set {name}={}",
-                quote(&trialnet_model::record::reading::text_of(value))
-            ));
-        }
-    }
-    let params = params.concat();
-    format!(
-        "trialnet run {}{params}{only}{seed}{backend}{settings}{namespace}",
-        quote(&file.to_string_lossy())
-    )
-}
-
 /// Builds the lines of a run's terminal summary.
 struct Summary<'a> {
     report: &'a Report,
@@ -397,7 +369,10 @@ impl Summary<'_> {
     fn push_caveats(&mut self) {
         let report = self.report;
         self.push_reasons("waived", ObligationState::Waived);
-        self.push_list("halted", undeclared_halts(report, self.plan).take(MAX_LIST_LINES));
+        self.push_list(
+            "halted",
+            undeclared_halts(report, self.plan).into_iter().take(MAX_LIST_LINES),
+        );
         let skipped = report
             .faults
             .iter()
@@ -589,138 +564,6 @@ impl Summary<'_> {
     }
 }
 
-fn format_coverage(report: &Report) -> String {
-    let (compared, total) = (report.coverage.compared, report.coverage.total);
-    match compared.saturating_mul(100).checked_div(total) {
-        Some(percent) => format!("{compared} of {total} heights ({percent} %) compared on at least two nodes"),
-        None => "no final blocks observed".to_owned(),
-    }
-}
-
-/// Formats the heights and the reorganizations: `finalized 96, head 118; 1 reorg, at most 3 blocks deep (a-0: 3)`.
-fn format_finality(finality: &FinalityReport) -> String {
-    let reorgs = match finality.reorgs {
-        0 if finality.unseen_depths.is_empty() => "no reorgs".to_owned(),
-        0 => "no reorg was observed".to_owned(),
-        reorgs => {
-            let depth = count(finality.max_reorg_depth, "block");
-            let mut nodes: Vec<_> = finality.reorg_depths.iter().collect();
-            nodes.sort_by_key(|(_, depth)| std::cmp::Reverse(**depth));
-            let nodes: Vec<_> = nodes.iter().map(|(node, depth)| format!("{node}: {depth}")).collect();
-            format!(
-                "{}, at most {depth} deep ({})",
-                count(reorgs, "reorg"),
-                trialnet_model::list(&nodes, 4)
-            )
-        }
-    };
-    let unseen = finality.unseen_depths.values().max().map(|depth| {
-        let nodes = format_node_names(&finality.unseen_depths.keys().cloned().collect_vec());
-        format!(
-            "the observer may have missed one of up to {} on {nodes}",
-            count(*depth, "block")
-        )
-    });
-    format!(
-        "finalized {}, head {}; {reorgs}{}",
-        finality.finalized,
-        finality.head,
-        prefixed("; ", unseen)
-    )
-}
-
-/// Describes each chain halt that the quorum analysis predicted and that no `expect.halt` step checks. Returns nothing
-/// if the `minority` invariant (no blocks without a quorum) is disabled, because the halt is then unverified.
-fn undeclared_halts(report: &Report, plan: &Plan) -> impl Iterator<Item = String> {
-    let declares_halt = |quorum: &StepQuorum| {
-        let step = plan.steps.get(quorum.step);
-        // An upgrade at a height is meant to halt the chain.
-        let is_upgrade = |step: &Step| matches!(step.action, Action::Upgrade(_));
-        step.is_some_and(|step| step.expected_halt().is_some() || step.overrules_quorum() || is_upgrade(step))
-    };
-    let is_proven = !report.disabled_invariants.contains(&Invariant::Minority);
-    // The steps after a fault with a duration are undetermined, and belong to its halt.
-    let periods = plan
-        .quorum
-        .chunk_by(|one, next| one.liveness == next.liveness || next.liveness == ExpectedLiveness::Undetermined);
-    periods
-        .filter(move |period| is_proven && period[0].liveness == ExpectedLiveness::MustHalt)
-        .filter(move |period| !period.iter().any(declares_halt))
-        .map(|period| {
-            let (step, reason) = (period[0].step + 1, &period[0].reason);
-            format!("the chain halted at step {step}, as the quorum analysis predicted: {reason}")
-        })
-}
-
-/// Formats an upgrade: `roll: validator-0..2 to 0.38.26 in 9.8s; failed on validator-3; rolled back: validator-2,3`.
-fn format_upgrade(UpgradeReport { id, to, nodes, .. }: &UpgradeReport) -> String {
-    let names = |is_selected: fn(&MoveReport) -> bool| {
-        let selected = nodes.iter().filter(|one| is_selected(one));
-        Some(format_node_names(&selected.map(|one| &one.node).collect_vec())).filter(|names| !names.is_empty())
-    };
-    let begun = nodes.iter().map(|one| one.begun_ms).min();
-    let ended = nodes
-        .iter()
-        .filter(|one| !one.rollback)
-        .filter_map(|one| one.gated_ms)
-        .max();
-    let time = prefixed(" in ", elapsed(begun, ended).map(Ms).map(format_seconds));
-    let same_version = nodes.iter().all(|one| one.from == one.to);
-    let target = if same_version { "new settings" } else { to };
-    let parts = [
-        names(|one| !one.rollback && one.gated_ms.is_some()).map(|names| format!("{names} to {target}{time}")),
-        names(|one| !one.rollback && one.failed_ms.is_some()).map(|names| format!("failed on {names}")),
-        names(|one| one.rollback && one.gated_ms.is_some()).map(|names| format!("rolled back: {names}")),
-        names(|one| one.rollback && one.failed_ms.is_some()).map(|names| format!("rollback failed: {names}")),
-        names(|one| one.gated_ms.or(one.failed_ms).is_none()).map(|names| format!("health check not passed: {names}")),
-    ];
-    format!("{id}: {}", parts.iter().flatten().join("; "))
-}
-
-/// Formats the nodes' migration times, slowest first: `v2: validator-1 4.2s, validator-0 3.9s`; `None` without any.
-fn format_migrations(UpgradeReport { id, nodes, .. }: &UpgradeReport) -> Option<String> {
-    let times = nodes.iter().filter_map(|one| Some((one.migration_ms?, &one.node)));
-    let slowest_first = times.sorted_by_key(|(time, _)| std::cmp::Reverse(*time));
-    let text = (slowest_first.map(|(time, node)| format!("{node} {}", format_seconds(Ms(time))))).join(", ");
-    (!text.is_empty()).then(|| format!("{id}: {text}"))
-}
-
-/// Formats a fault's timeline: `victim (kill on validator-2): verified in 23 ms, active for 5.1s, 9 blocks committed,
-/// revert verified in 110 ms, recovered in 1.9s`. The fault counts as active from its verification until its revert.
-fn format_fault(fault: &FaultReport) -> String {
-    let timed = |label: &str, time: Option<u64>| time.map(|time| format!("{label} {}", format_short(Ms(time))));
-    let dropped = format_node_names(&fault.dropped.keys().collect_vec());
-    let parts = [
-        timed("verified in", elapsed(fault.planned_ms, fault.verified_ms)),
-        timed("active for", elapsed(fault.verified_ms, fault.reverted_ms)),
-        fault.blocks.map(|blocks| count(blocks, "block") + " committed"),
-        fault.manual_heal_ms.map(|_| "healed manually".to_owned()),
-        timed(
-            "revert verified in",
-            elapsed(fault.reverted_ms, fault.revert_verified_ms),
-        ),
-        timed("recovered in", fault.recovery_ms),
-        (!dropped.is_empty()).then(|| format!("dropped on {dropped}")),
-    ];
-    let timeline = match (&fault.skipped, parts.iter().flatten().join(", ")) {
-        (Some(reason), _) => format!("skipped: {reason}"),
-        _ if fault.planned_ms.is_none() => "never injected".to_owned(),
-        (None, timeline) if timeline.is_empty() => "the fault had no observed effect".to_owned(),
-        (None, timeline) => timeline,
-    };
-    let targets = format_node_names(&fault.targets);
-    format!("{} ({} on {targets}): {timeline}", fault.id, fault.kind)
-}
-
-/// Quotes an argument for a POSIX shell.
-fn quote(argument: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "/._-+=:,@%".contains(c);
-    if !argument.is_empty() && argument.chars().all(plain) {
-        return argument.to_owned();
-    }
-    format!("'{}'", argument.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -758,24 +601,6 @@ mod tests {
             assert!(width <= columns, "{width} columns: {line}");
             assert!(!line.ends_with(' '), "trailing space: {line:?}");
         }
-    }
-
-    #[test]
-    fn migrations_are_listed_slowest_first() {
-        let node = |node: &str, migration_ms| MoveReport {
-            node: node.to_owned(),
-            migration_ms,
-            ..MoveReport::default()
-        };
-        let mut upgrade = UpgradeReport {
-            id: "v2".to_owned(),
-            step: 0,
-            to: "2".to_owned(),
-            nodes: vec![node("a", None)],
-        };
-        assert_eq!(format_migrations(&upgrade), None);
-        upgrade.nodes.extend([node("b", Some(1200)), node("c", Some(4500))]);
-        assert_eq!(format_migrations(&upgrade).unwrap(), "v2: c 4.5s, b 1.2s");
     }
 
     #[test]
@@ -847,32 +672,5 @@ mod tests {
             anstream::adapter::strip_str(&text).to_string(),
             "LEFT BEHIND 1 resource could not be removed; run `trialnet gc` to retry:\n  process 12 (validator-0)"
         );
-    }
-
-    #[test]
-    fn reproduce_command_selects_the_same_run() {
-        let (mut report, mut plan) = (sample::passed(), sample::plan());
-        let again = |report: &Report, plan: &Plan| reproduce_command(Path::new("a b.toml"), report, plan);
-        assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --seed 42");
-        plan.matrix.insert("version".into(), "0.38.17".into());
-        plan.scenario = "a-0-38-17".into();
-        report.backend = BackendKind::Kubernetes;
-        assert_eq!(
-            again(&report, &plan),
-            "trialnet run 'a b.toml' --only a-0-38-17 --seed 42 --backend kubernetes"
-        );
-        let mut shared = plan.clone();
-        shared.kubernetes.cluster_file = Some("c.toml".into());
-        shared.kubernetes.namespace = Some("team".into());
-        assert!(again(&report, &shared).ends_with(" --cluster-file c.toml --namespace team"));
-        plan.matrix.insert("seed".into(), 42.into());
-        report.backend = BackendKind::Local;
-        assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --only a-0-38-17");
-    }
-
-    #[test]
-    fn arguments_are_quoted_for_the_shell() {
-        assert_eq!(quote("scenarios/a-b_1.toml"), "scenarios/a-b_1.toml");
-        assert_eq!(quote("my file's.toml"), r"'my file'\''s.toml'");
     }
 }

@@ -1,0 +1,82 @@
+//! The shell command that repeats a run.
+
+use std::path::Path;
+
+use trialnet_model::plan::secrets;
+use trialnet_model::record::reading::text_of;
+use trialnet_model::verdict::Report;
+use trialnet_model::{BackendKind, Plan};
+
+/// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
+pub(super) fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
+    let mut command = vec![format!("trialnet run {}", quote(&file.to_string_lossy()))];
+    for (name, value) in &plan.params {
+        // The command reads a masked value from the environment again.
+        let mut masked = secrets::referenced_variables(value.as_str().unwrap_or_default());
+        let is_from_environment = masked.any(|source| !source.starts_with("params."));
+        if !is_from_environment && !plan.matrix.contains_key(&format!("params.{name}")) {
+            command.push(format!("--set {name}={}", quote(&text_of(value))));
+        }
+    }
+    if !plan.matrix.is_empty() {
+        command.push(format!("--only {}", plan.scenario));
+    }
+    // A matrix seed is part of the run's name.
+    if !plan.matrix.contains_key("seed") {
+        command.push(format!("--seed {}", report.seed));
+    }
+    if report.backend != BackendKind::default() {
+        command.push(format!("--backend {}", report.backend.as_str()));
+    }
+    if let Some(cluster_file) = &plan.kubernetes.cluster_file {
+        command.push(format!("--cluster-file {}", quote(cluster_file)));
+    }
+    if let Some(namespace) = &plan.kubernetes.namespace {
+        command.push(format!("--namespace {namespace}"));
+    }
+    command.join(" ")
+}
+
+/// Quotes an argument for a POSIX shell.
+fn quote(argument: &str) -> String {
+    let is_plain = argument
+        .chars()
+        .all(|c| c.is_alphanumeric() || "/._-+=:,@%".contains(c));
+    if is_plain && !argument.is_empty() {
+        return argument.to_owned();
+    }
+    format!("'{}'", argument.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sample;
+
+    #[test]
+    fn reproduce_command_selects_the_same_run() {
+        let (mut report, mut plan) = (sample::passed(), sample::plan());
+        let again = |report: &Report, plan: &Plan| reproduce_command(Path::new("a b.toml"), report, plan);
+        assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --seed 42");
+        plan.matrix.insert("version".into(), "0.38.17".into());
+        plan.scenario = "a-0-38-17".into();
+        report.backend = BackendKind::Kubernetes;
+        assert_eq!(
+            again(&report, &plan),
+            "trialnet run 'a b.toml' --only a-0-38-17 --seed 42 --backend kubernetes"
+        );
+        let mut shared = plan.clone();
+        shared.kubernetes.cluster_file = Some("c.toml".into());
+        shared.kubernetes.namespace = Some("team".into());
+        assert!(again(&report, &shared).ends_with(" --cluster-file c.toml --namespace team"));
+        plan.matrix.insert("seed".into(), 42.into());
+        report.backend = BackendKind::Local;
+        assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --only a-0-38-17");
+    }
+
+    #[test]
+    fn arguments_are_quoted_for_the_shell() {
+        assert_eq!(quote("scenarios/a-b_1.toml"), "scenarios/a-b_1.toml");
+        assert_eq!(quote("my file's.toml"), r"'my file'\''s.toml'");
+    }
+}
