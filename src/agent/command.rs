@@ -61,7 +61,7 @@ impl Command {
             Self::ServeDisk(args) => crate::data::disk::server::run(&args),
             Self::Stress(args) => stress::run(&args),
             Self::RunTask(args) => runner::run(&args),
-            Self::NodeAgent(args) => node_agent::run(&args),
+            Self::NodeAgent(args) => node_agent::run(&args, node_agent::protocol::PORT),
             Self::Relay(args) => run_until_terminated(relay::serve(&args)),
             Self::Gateway(args) => run_until_terminated(gateway::serve(&args)),
             Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),

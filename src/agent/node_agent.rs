@@ -53,13 +53,13 @@ pub struct AgentArgs {
     pub address: IpAddr,
 }
 
-/// Runs the node agent until SIGTERM.
-pub fn run(args: &AgentArgs) -> ExitCode {
+/// Runs the node agent until SIGTERM. It accepts port-forwards at `port` on the loopback address.
+pub fn run(args: &AgentArgs, port: u16) -> ExitCode {
     #[cfg(target_os = "linux")]
-    return server::run(args);
+    return server::run(args, port);
     #[cfg(not(target_os = "linux"))]
     {
-        let _: &AgentArgs = args;
+        let _: (&AgentArgs, u16) = (args, port);
         ExitCode::FAILURE
     }
 }

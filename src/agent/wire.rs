@@ -30,7 +30,7 @@ use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_tasks as tasks;
 
-pub use self::client::{Client, REQUEST_REWRITER};
+pub use self::client::Client;
 pub use self::helper::Helper;
 pub use self::server::{Responder, Server};
 

@@ -9,11 +9,14 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-fn main() -> ExitCode {
+fn main() -> std::io::Result<ExitCode> {
     let args = trialnet_agent::command::args();
-    if args.get(1).is_some_and(|subcommand| subcommand == "testnode") {
-        return testnode::run(testnode::TestnodeArgs::parse_from(&args[1..]));
+    match args.get(1).and_then(|subcommand| subcommand.to_str()) {
+        Some("testnode") => return Ok(testnode::run(testnode::TestnodeArgs::parse_from(&args[1..]))),
+        Some(tamper::RELAY) => return tamper::relay_stdin(),
+        Some("supervise-local" | "serve-disk") => tamper::intercept_stdin()?,
+        Some("node-agent") => return tamper::run_node_agent(&tamper::NodeAgent::parse_from(&args[1..]).args),
+        _ => {}
     }
-    trialnet_agent::wire::REQUEST_REWRITER.get_or_init(|| tamper::rewrite);
-    trialnet_cli::main()
+    Ok(trialnet_cli::main())
 }

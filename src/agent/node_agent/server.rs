@@ -49,8 +49,8 @@ impl Client {
 }
 
 #[tokio::main(flavor = "current_thread")]
-pub(super) async fn run(args: &AgentArgs) -> ExitCode {
-    let result = Box::pin(serve(args)).await;
+pub(super) async fn run(args: &AgentArgs, port: u16) -> ExitCode {
+    let result = Box::pin(serve(args, port)).await;
     (result.inspect_err(|error| log(error))).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
@@ -60,7 +60,7 @@ pub(super) fn log(message: impl std::fmt::Display) {
     drop(writeln!(io::stderr(), "trialnet agent: {message}"));
 }
 
-async fn serve(args: &AgentArgs) -> io::Result<()> {
+async fn serve(args: &AgentArgs, port: u16) -> io::Result<()> {
     let mut term = signal(SignalKind::terminate())?;
     let agent = Arc::new(Agent {
         access: Access::new(&args.keys, POD_LOGS.as_ref()),
@@ -70,11 +70,11 @@ async fn serve(args: &AgentArgs) -> io::Result<()> {
         },
         ..Agent::default()
     });
-    let loopback = TcpListener::bind(("127.0.0.1", PORT)).await?;
+    let loopback = TcpListener::bind(("127.0.0.1", port)).await?;
     let external = TcpListener::bind((args.address, PORT)).await?;
     let unsupported = &agent.info.unsupported;
     log(format_args!(
-        "listening on 127.0.0.1:{PORT}; features that this kernel does not support: {unsupported:?}"
+        "listening on 127.0.0.1:{port}; features that this kernel does not support: {unsupported:?}"
     ));
     let mut expire = tokio::time::interval(EXPIRY_INTERVAL);
     loop {

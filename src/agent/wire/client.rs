@@ -1,7 +1,7 @@
 //! The client side of the wire protocol: sends requests and matches responses to them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -17,21 +17,8 @@ const CALL_ID: u64 = 0;
 /// The ID of a request whose response is ignored. A [`Client`] uses the higher IDs.
 const NOTIFY_ID: u64 = 1;
 
-/// If set, replaces each request that this process sends, given as JSON.
-///
-/// Only the tests' own binary (`tests/instrumented`) sets it. No input of `trialnet` or `trialnet-agent` can.
-#[doc(hidden)]
-pub static REQUEST_REWRITER: OnceLock<fn(Value) -> Value> = OnceLock::new();
-
 impl Outbox {
     fn send_request(&self, id: u64, request: &impl Serialize) {
-        match REQUEST_REWRITER.get() {
-            None => self.send_call(id, request),
-            Some(rewrite) => self.send_call(id, &rewrite(serde_json::to_value(request).unwrap_or_default())),
-        }
-    }
-
-    fn send_call(&self, id: u64, request: &impl Serialize) {
         self.send(&Call {
             version: VERSION,
             id,

@@ -87,8 +87,17 @@ impl Run {
 
     /// Starts a run like [`Self::start`], after passing the command and the temporary directory to `configure`.
     pub(super) fn start_with(api: &Api, scenario: &str, configure: impl FnOnce(&mut Command, &Path)) -> Self {
+        Self::start_named(api, "shown", scenario, configure)
+    }
+
+    /// Starts a run whose node agents report success, but inject nothing (`tests/instrumented/tamper.rs`).
+    pub(super) fn start_with_idle_agents(api: &Api, scenario: &str) -> Self {
+        Self::start_named(api, "cut-nothing", scenario, |_, _| {})
+    }
+
+    fn start_named(api: &Api, prefix: &str, scenario: &str, configure: impl FnOnce(&mut Command, &Path)) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let name = format!("shown-{:08x}", rand::random::<u32>());
+        let name = format!("{prefix}-{:08x}", rand::random::<u32>());
         let file = dir.path().join("scenario.toml");
         let (keys, tables) = scenario.split_at(scenario.find("\n[").unwrap_or(0));
         let keys = keys.lines().filter(|line| !line.trim_start().starts_with("name = "));

@@ -165,13 +165,7 @@ async fn an_agent_that_injects_nothing_is_detected() {
     let partition = format!("{ONE_WAY_PARTITION}[[steps]]\nexpect.halt = {{ of = \"deaf\", for = \"5s\" }}\n");
     let bandwidth = "[[steps]]\nid = \"narrow\"\nbandwidth = { rate = \"1mbit\" }\n[[steps]]\nwait = \"1s\"\n";
     for steps in [partition.as_str(), loss, bandwidth] {
-        let mut run = Run::start_with(
-            &api,
-            &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"),
-            |command, _| {
-                command.env(crate::support::TAMPER, "cut-nothing");
-            },
-        );
+        let mut run = Run::start_with_idle_agents(&api, &four_devnodes(steps, "[timeouts]\nstart = \"3m\"\n"));
         let code = run.wait_for_exit(RUN_TIMEOUT).await;
         assert_eq!(code, Some(96), "{}", run.output());
         let finding = &run.verdict()["findings"][0];

@@ -45,9 +45,7 @@ async fn a_read_only_fault_without_effect_is_detected() {
         &format!("{READ_ONLY_STEP}[[steps]]\nwait = \"1s\"\n"),
         "[timeouts]\nstart = \"3m\"\n",
     );
-    let mut run = Run::start_with(&api, &text, |command, _| {
-        command.env(crate::support::TAMPER, "cut-nothing");
-    });
+    let mut run = Run::start_with_idle_agents(&api, &text);
     let code = run.wait_for_exit(RUN_TIMEOUT).await;
     assert_eq!(code, Some(96), "{}", run.output());
     let finding = &run.verdict()["findings"][0];
