@@ -72,10 +72,10 @@
 //!
 //! The `trialnet-*` crates behind this one are internal and have no stable API.
 
-pub use trialnet_cli::control::{RunHandle, api as control};
 pub use trialnet_cli::process::run_subcommand;
 pub use trialnet_cli::run::{RunOptions, RunOutcome, load, load_all, run};
 pub use trialnet_cli::{UpError, libtest_main, up};
+pub use trialnet_control::{RunHandle, api as control};
 pub use trialnet_engine::{Cancel, Keep};
 pub use trialnet_kubernetes::provider::Flags as ClusterOptions;
 pub use trialnet_model::codes::FindingCode;

@@ -35,10 +35,10 @@ use std::path::Path;
 use clap::{Parser, Subcommand};
 use trialnet_engine::Cancel;
 use trialnet_model::env;
+use trialnet_report::exit;
 use trialnet_report::ui::{Color, Ui};
 
 use self::context::Context;
-use crate::exit;
 
 /// Trialnet: a declarative test-network harness for blockchains.
 ///
@@ -62,7 +62,7 @@ pub struct Cli {
     pub(crate) command: Command,
 }
 
-/// Runs a command, prints its error if it fails, and returns one of the exit codes in [`crate::exit`].
+/// Runs a command, prints its error if it fails, and returns one of the exit codes in [`trialnet_report::exit`].
 pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
     let context = Context { ui, exe, cancel };
     let result = match &cli.command {

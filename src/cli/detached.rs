@@ -16,19 +16,19 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::process::process_table::ProcessId;
+use trialnet_control::api::{ControlError, Stage};
+use trialnet_control::{LiveRun, RunHandle};
 use trialnet_engine::Cancel;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
 use trialnet_model::plan::secrets::{self, Secrets};
 use trialnet_model::record::{Event, Record, json_line};
 use trialnet_model::{Ms, ScenarioPlan};
+use trialnet_report::exit;
 use trialnet_report::run_dir::RunDirError;
 use trialnet_scenario::script::to_session;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 use trialnet_tasks as tasks;
 
-use crate::control::api::{ControlError, Stage};
-use crate::control::{LiveRun, RunHandle};
-use crate::exit;
 use crate::run::{Launch, Mode, RunOptions, RunOutcome};
 
 /// The hidden subcommand of the detached process.

@@ -2,12 +2,11 @@
 
 use std::error::Error;
 
+use trialnet_control::api::ControlError;
 use trialnet_model::error::{InfraError, with_causes};
+use trialnet_report::exit;
 use trialnet_report::run_dir::RunDirError;
 use trialnet_report::ui::Ui;
-
-use crate::control::api::ControlError;
-use crate::exit;
 
 /// The result of a command: its exit code, or an error that has not been printed yet.
 pub(crate) type Result<T = u8> = std::result::Result<T, CommandError>;
@@ -125,7 +124,7 @@ mod tests {
     fn non_empty_run_directory_is_a_usage_error() {
         let used = tempfile::tempdir().unwrap();
         std::fs::write(used.path().join("evidence"), "").unwrap();
-        let plan = trialnet_report::sample::plan();
+        let plan = trialnet_samples::run::plan();
         let error = trialnet_report::run_dir::RunDir::create(used.path(), &plan, "").unwrap_err();
         assert_eq!(CommandError::during_run(error).exit_code, exit::USAGE);
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);

@@ -2,10 +2,8 @@
 
 mod backend;
 pub mod commands;
-pub mod control;
 mod detached;
 mod error;
-pub mod exit;
 mod explore;
 mod installed;
 mod libtest;

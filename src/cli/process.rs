@@ -19,12 +19,12 @@ use trialnet_engine::Cancel;
 use trialnet_kubernetes::reaper::ReaperArgs;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::env;
+use trialnet_report::exit;
 use trialnet_report::ui::{Color, Ui};
 use trialnet_rpc::ClientFactory;
 
 use crate::commands::Cli;
 use crate::error::CommandError;
-use crate::exit;
 
 /// The default for `TRIALNET_LOG`. It silences the kube client, which logs expected failures such as a 404 as errors.
 const DEFAULT_LOG: &str = "warn,kube_client=off";

@@ -8,6 +8,8 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use trialnet_agent::{host, registry};
+use trialnet_control::LiveRun;
+use trialnet_control::api::RunInfo;
 use trialnet_engine::backend::Deployer;
 use trialnet_engine::{Cancel, Control, ControlOptions, Keep, Setup};
 use trialnet_kubernetes::CreatedCluster;
@@ -24,8 +26,6 @@ use trialnet_scenario::{Diagnostics, LoadedScenario};
 use trialnet_state::Manifest;
 
 use crate::backend::create_deployer;
-use crate::control::api::RunInfo;
-use crate::control::{self, LiveRun};
 use crate::installed::use_installed_versions;
 
 /// Options for running a scenario.
@@ -349,7 +349,7 @@ struct Outputs<'a> {
     stores: Vec<EventStore>,
     /// The reports of the networks whose records have ended, by position.
     reports: BTreeMap<usize, Report>,
-    server: Option<control::Server>,
+    server: Option<trialnet_control::Server>,
     watch: &'a mut (dyn FnMut(&Path, &Event) + Send),
 }
 
@@ -376,7 +376,7 @@ impl Outputs<'_> {
 
     fn start_server(&mut self) {
         let failure = format!("cannot listen on {}", self.live.info.control.display());
-        match control::serve(Arc::clone(self.live)).context(InfraCode::Control, failure) {
+        match trialnet_control::serve(Arc::clone(self.live)).context(InfraCode::Control, failure) {
             Ok(server) => self.server = Some(server),
             // No command could end such a run.
             Err(error) if self.live.info.detached => {
@@ -487,7 +487,7 @@ pub(crate) fn run_id() -> String {
 #[cfg(test)]
 mod tests {
     use trialnet_model::verdict::Verdict;
-    use trialnet_report::sample;
+    use trialnet_samples::run as sample;
 
     use super::*;
 

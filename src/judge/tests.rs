@@ -68,6 +68,7 @@ use trialnet_model::record::{
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{Class, Finding, ObligationState, Report, Verdict};
 use trialnet_model::*;
+use trialnet_testutil::sample;
 
 use super::{Judge, StepOutcome};
 use crate::HaltStatus;

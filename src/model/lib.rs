@@ -20,14 +20,23 @@ pub mod plan;
 pub mod quorum;
 pub mod random;
 pub mod record;
-#[doc(hidden)]
-pub mod sample;
 pub mod series;
 pub mod stored;
 pub mod sync;
 pub mod verdict;
 
 mod keyword;
+// The tests of this crate cannot use `trialnet_testutil::sample`, whose types belong to the build without tests.
+#[cfg(test)]
+#[expect(
+    dead_code,
+    unreachable_pub,
+    reason = "the file is also a module of `trialnet-testutil`"
+)]
+#[path = "../../tests/testutil/sample.rs"]
+mod sample;
+#[cfg(test)]
+extern crate self as trialnet_model;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 

@@ -344,7 +344,8 @@ pub(crate) fn describe_exit(code: Option<i32>, signal: Option<i32>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_model::{Ms, sample};
+    use trialnet_model::Ms;
+    use trialnet_testutil::sample;
 
     use super::*;
 

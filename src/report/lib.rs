@@ -5,6 +5,7 @@
 mod checks;
 pub mod compare;
 pub mod describe;
+pub mod exit;
 pub mod exploration;
 pub mod finding;
 mod html;
@@ -31,6 +32,3 @@ pub mod text;
 pub mod time;
 mod timings;
 pub mod ui;
-
-#[doc(hidden)]
-pub mod sample;

@@ -46,7 +46,7 @@ fn as_code(text: &str) -> String {
 mod tests {
     #[test]
     fn a_nodes_output_stays_in_its_cell() {
-        let mut report = crate::sample::violated();
+        let mut report = trialnet_samples::run::violated();
         report.findings[0].observed = "a | `b`\nc".to_owned();
         let row = super::row(&crate::suite::tests::result(report));
         assert!(

@@ -181,9 +181,9 @@ fn place(finding: &Finding) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
+    use trialnet_samples::run as sample;
 
     use super::*;
-    use crate::sample;
 
     /// Returns whether an `outcome` with these further `keys` accepts forks on `nodes`, after `begun` steps have begun.
     /// The second step of the sample kills `validator-2`.

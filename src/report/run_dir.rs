@@ -264,9 +264,9 @@ mod tests {
 
     use trialnet_model::STORED_FORMAT;
     use trialnet_model::record::{Record, TimedRecord};
+    use trialnet_samples::run as sample;
 
     use super::*;
-    use crate::sample;
     use crate::stored_run::{RunProgress, StoredRun};
 
     fn written() -> (tempfile::TempDir, PathBuf) {

@@ -74,8 +74,9 @@ pub(crate) fn highest_usage(report: &Report) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_samples::run as sample;
+
     use super::*;
-    use crate::sample;
 
     fn report_with(series: BuiltinSeries, nodes: &[&[(Statistic, f64)]]) -> Report {
         let of_node = |(index, statistics): (usize, &&[(Statistic, f64)])| SeriesReport {

@@ -291,8 +291,9 @@ impl NodeStatus {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_samples::run as sample;
+
     use super::*;
-    use crate::sample;
 
     #[test]
     fn a_fault_stays_verified_after_it_has_ended() {

@@ -362,9 +362,9 @@ impl Suite {
 #[cfg(test)]
 pub(crate) mod tests {
     use trialnet_model::Outcome;
+    use trialnet_samples::run as sample;
 
     use super::*;
-    use crate::sample;
     use crate::ui::Ui;
 
     /// Returns the result of a run of the sample plan that has ended with `report`.

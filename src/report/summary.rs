@@ -566,8 +566,10 @@ impl Summary<'_> {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_samples::run as sample;
+    use trialnet_samples::run::load_plan;
+
     use super::*;
-    use crate::sample::{self, load_plan};
 
     const BRIEF: Layout = Layout {
         width: 80,

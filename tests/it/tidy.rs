@@ -109,8 +109,8 @@ fn only_the_backends_distinguish_kinds_of_backends_and_nodes() {
     let mut found = Vec::new();
     for (name, text) in product_sources() {
         let forbidden = match name.split('/').next().unwrap() {
-            // These files build the plans of tests, and derive the kind of nodes from a scenario's keys.
-            _ if ["report/sample.rs", "scenario/validate/needs.rs"].contains(&name.as_str()) => &compares_backend,
+            // This file derives the kind of nodes from a scenario's keys.
+            _ if name == "scenario/validate/needs.rs" => &compares_backend,
             "judge" | "engine" | "scenario" | "report" | "chain" | "chains" | "observer" | "search" => &names_kind,
             _ => &compares_backend,
         };

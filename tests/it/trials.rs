@@ -23,9 +23,10 @@ use trialnet_model::record::exhaustion::Resource;
 use trialnet_model::record::{Event, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
 use trialnet_model::{
-    Action, BackendKind, Condition, Disruption, Fault, FaultDuration, Ms, Plan, Start, Step, Targets, sample,
+    Action, BackendKind, Condition, Disruption, Fault, FaultDuration, Ms, Plan, Start, Step, Targets,
 };
 use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
+use trialnet_testutil::sample;
 
 use crate::support;
 

@@ -1,6 +1,7 @@
-//! Sample plans for the tests of other crates.
+//! Sample plans and a sample run, for the tests of other crates.
 
 mod rendering;
+pub mod run;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;

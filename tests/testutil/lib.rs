@@ -5,6 +5,7 @@
 //! completes. Such a test also calls [`step_clock`] or [`freeze_clock`].
 
 mod relay;
+pub mod sample;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 use trialnet_chain::{ChainError, ReadyMadeHome};
 use trialnet_model::files::text;
@@ -33,24 +34,20 @@ const TOKENS_PER_POWER: u128 = 1_000_000;
 /// The fields of a genesis that name its validators. The application's state may be large, and is skipped.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Genesis {
+struct Genesis<'a> {
     chain_id: String,
     validators: Value,
     /// Holds `validators` since Cosmos SDK 0.50.
     consensus: Value,
-    app_state: AppState,
+    /// The state of an application, which need not be an object.
+    #[serde(borrow)]
+    app_state: Option<&'a RawValue>,
 }
 
-/// The state of an application, which need not be an object.
-#[derive(Default, Deserialize)]
-#[serde(untagged)]
-enum AppState {
-    Cosmos {
-        genutil: Value,
-    },
-    Other(serde::de::IgnoredAny),
-    #[default]
-    Missing,
+/// The part of a Cosmos SDK application's state that creates validators.
+#[derive(Deserialize)]
+struct CosmosState {
+    genutil: Value,
 }
 
 /// See [`Configuration::read_home`](trialnet_chain::Configuration::read_home).
@@ -89,32 +86,46 @@ pub(crate) fn read_home(home: &Path) -> Result<ReadyMadeHome, String> {
     })
 }
 
+/// Returns the voting power of each validator that a genesis lists or creates, by its public key.
+fn read_powers(genesis: &Genesis<'_>) -> BTreeMap<String, u64> {
+    let mut powers = BTreeMap::new();
+    for list in [&genesis.validators, &genesis.consensus["validators"]] {
+        for validator in list.as_array().into_iter().flatten() {
+            if let Some(key) = validator["pub_key"]["value"].as_str()
+                && let Some(power) = parse_power(&validator["power"], 1)
+            {
+                powers.insert(key.to_owned(), power);
+            }
+        }
+    }
+    if let Some(state) = genesis.app_state
+        && let Ok(CosmosState { genutil }) = serde_json::from_str(state.get())
+    {
+        for tx in genutil["gen_txs"].as_array().into_iter().flatten() {
+            let message = &tx["body"]["messages"][0];
+            if let Some(key) = message["pubkey"]["key"].as_str()
+                && let Some(power) = parse_power(&message["value"]["amount"], TOKENS_PER_POWER)
+            {
+                powers.insert(key.to_owned(), power);
+            }
+        }
+    }
+    powers
+}
+
+/// Converts a decimal string to voting power, of which one unit is `per_power`.
+fn parse_power(amount: &Value, per_power: u128) -> Option<u64> {
+    let amount: u128 = amount.as_str()?.parse().ok()?;
+    u64::try_from(amount / per_power).ok()
+}
+
 fn parse_genesis(path: &Path, text: &str) -> Result<ReadyMadeGenesis, String> {
-    let genesis: Genesis =
+    let genesis: Genesis<'_> =
         serde_json::from_str(text).map_err(|error| format!("{} is not a genesis: {error}", path.display()))?;
     if genesis.chain_id.is_empty() {
         return Err(format!("{} is not a genesis: it has no `chain_id`", path.display()));
     }
-    let number = |value: &Value| value.as_str().and_then(|text| text.parse::<u128>().ok());
-    let mut powers = BTreeMap::new();
-    let mut add = |key: &Value, power: Option<u128>| {
-        powers.extend(
-            key.as_str()
-                .map(str::to_owned)
-                .zip(power.and_then(|power| u64::try_from(power).ok())),
-        );
-    };
-    let lists = [&genesis.validators, &genesis.consensus["validators"]];
-    for validator in lists.into_iter().filter_map(Value::as_array).flatten() {
-        add(&validator["pub_key"]["value"], number(&validator["power"]));
-    }
-    if let AppState::Cosmos { genutil } = &genesis.app_state {
-        for tx in genutil["gen_txs"].as_array().into_iter().flatten() {
-            let message = &tx["body"]["messages"][0];
-            let stake = number(&message["value"]["amount"]);
-            add(&message["pubkey"]["key"], stake.map(|stake| stake / TOKENS_PER_POWER));
-        }
-    }
+    let powers = read_powers(&genesis);
     Ok(ReadyMadeGenesis {
         path: path.to_owned(),
         digest: hex::encode(Sha256::digest(text)),

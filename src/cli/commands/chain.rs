@@ -14,10 +14,10 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, Record};
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Ms, Network, Plan, count};
-use trialnet_report::finding;
 use trialnet_report::run_dir::{default_path, relative_path};
 use trialnet_report::text::wrap_indented;
 use trialnet_report::ui::{Ui, paint};
+use trialnet_report::{exit, finding};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Severity};
 use trialnet_template::Variables;
 
@@ -27,7 +27,7 @@ use super::options::{Backend, ClusterArgs, ClusterFileArg, CreateArg};
 use super::run::print_leftovers;
 use super::scenarios::print_diagnostics;
 use crate::error::{self, CommandError};
-use crate::{exit, run};
+use crate::run;
 
 /// The default size of the network: the smallest in which a BFT chain tolerates a failed validator.
 const DEFAULT_NODES: usize = 4;

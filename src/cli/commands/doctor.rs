@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use trialnet_model::error::InfraError;
 use trialnet_model::{Provider, count};
+use trialnet_report::exit;
 use trialnet_report::text::wrap_indented;
 use trialnet_report::ui::paint;
 
@@ -17,7 +18,6 @@ use super::context::Context;
 use super::options::{Backend, ClusterArgs, ClusterFileArg, ParamArgs};
 use super::scenarios::LoadArgs;
 use crate::error::Result;
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DoctorArgs {

@@ -1,11 +1,11 @@
 //! `trialnet exec`: runs a command in a node of a running network.
 
 use clap::Args;
+use trialnet_control::api::ExecRequest;
 use trialnet_model::Ms;
 use trialnet_report::ui::Ui;
 
 use super::session::{find_with_value, parse_duration};
-use crate::control::api::ExecRequest;
 use crate::error::{CommandError, Result};
 
 /// The exit code for a command that was killed, as a shell reports SIGKILL.

@@ -3,13 +3,13 @@
 use clap::Args;
 use itertools::Itertools;
 use trialnet_model::codes;
+use trialnet_report::exit;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::reference::{self, Key};
 
 use super::context::{format_definitions, format_paragraph};
 use super::faults::describe_mechanism;
 use crate::error::{CommandError, Result};
-use crate::exit;
 
 /// The Jaro-Winkler similarity from which a name is suggested.
 const MIN_SIMILARITY: f64 = 0.85;

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueHint};
 use trialnet_model::{Capability, Ms};
+use trialnet_report::exit;
 use trialnet_report::run_dir::{HOME, create_git_ignored};
 use trialnet_report::table::table;
 use trialnet_scenario::explore::Generator;
@@ -16,7 +17,6 @@ use super::options::{Backend, ClusterArgs};
 use super::scenarios::LoadArgs;
 use super::session::parse_duration;
 use crate::error::{CommandError, Result};
-use crate::exit;
 use crate::explore::inputs::hash_inputs;
 use crate::explore::pods;
 use crate::explore::runner::Runner;

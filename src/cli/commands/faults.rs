@@ -11,14 +11,15 @@ use trialnet_kubernetes::capabilities::ClusterCapabilities;
 use trialnet_kubernetes::{capabilities, provider};
 use trialnet_model::capability::NodeKind;
 use trialnet_model::{BackendKind, Capability};
+use trialnet_report::exit;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::fault_catalog::{self, FaultEntry};
 use trialnet_scenario::reference;
 
 use super::context::{format_definitions, format_paragraph};
 use super::options::{Backend, ReadClusterArgs};
+use crate::backend;
 use crate::error::CommandError;
-use crate::{backend, exit};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct FaultsArgs {

@@ -8,11 +8,11 @@ use trialnet_agent::registry::{self, GcReport};
 use trialnet_kubernetes::teardown::DEFAULT_TIMEOUT;
 use trialnet_kubernetes::{gc, provider};
 use trialnet_model::count;
+use trialnet_report::exit;
 use trialnet_report::ui::Ui;
 
 use super::options::WriteClusterArgs;
 use crate::error::{CommandError, Result};
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct GcArgs {

@@ -8,10 +8,10 @@ use clap::{Args, ValueHint};
 use trialnet_kubernetes::image::{self, BuiltImage, Platform};
 use trialnet_model::Provider;
 use trialnet_model::error::{Context, InfraCode};
+use trialnet_report::exit;
 use trialnet_report::ui::Ui;
 
 use crate::error::CommandError;
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ImageArgs {

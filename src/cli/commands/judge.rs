@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 use trialnet_model::verdict::Report;
+use trialnet_report::exit;
 use trialnet_report::run_dir::{SCENARIO, VERDICT};
 use trialnet_report::stored_run::StoredRun;
 use trialnet_report::summary::{Layout, summary};
@@ -11,7 +12,6 @@ use trialnet_report::ui::{Ui, paint};
 
 use super::context::print_json;
 use crate::error::Result;
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct JudgeArgs {
@@ -69,7 +69,7 @@ mod tests {
     fn report(verdict: Verdict) -> Report {
         Report {
             verdict,
-            ..trialnet_report::sample::passed()
+            ..trialnet_samples::run::passed()
         }
     }
 

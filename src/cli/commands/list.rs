@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueHint};
 use itertools::Itertools;
 use trialnet_model::count;
+use trialnet_report::exit;
 use trialnet_report::text::{ellipsize, prefixed};
 use trialnet_report::ui::{Ui, paint};
 
 use super::scenarios::{find_files, no_scenario_found};
 use crate::error::{Result, UsageContext};
-use crate::exit;
 
 /// Maximum width of a scenario's description, in characters.
 const DESCRIPTION_WIDTH: usize = 96;

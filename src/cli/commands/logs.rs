@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use clap::Args;
 use itertools::Itertools;
+use trialnet_control::RunHandle;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::{env, list};
 use trialnet_report::logs::LogIndex;
 use trialnet_report::run_dir::{LATEST, PLAN, network_path};
 use trialnet_report::stored_run::StoredRun;
-use trialnet_report::suite;
+use trialnet_report::{exit, suite};
 use trialnet_tasks::try_join_all;
 
 use super::context::Context;
-use crate::control::RunHandle;
 use crate::error::CommandError;
-use crate::exit;
 
 /// The maximum number of names that an error message lists.
 const MAX_NAMES: usize = 20;

@@ -11,6 +11,7 @@ use trialnet_model::{
     Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScenarioPlan, ScheduledFault, Start, Step, count, env,
 };
 use trialnet_report::describe::{describe_clusters, describe_fault, describe_step, describe_when, title};
+use trialnet_report::exit;
 use trialnet_report::node_names::format_node_names;
 use trialnet_report::table::{table, table_with_header};
 use trialnet_report::text::{keyword, prefixed, wrap_indented};
@@ -20,7 +21,6 @@ use super::context::print_json;
 use super::options::Backend;
 use super::scenarios::LoadArgs;
 use crate::error::Result;
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PlanArgs {
@@ -301,7 +301,7 @@ fn indent(text: &str, spaces: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use trialnet_report::sample;
+    use trialnet_samples::run as sample;
 
     use super::*;
 

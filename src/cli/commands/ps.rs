@@ -9,12 +9,12 @@ use trialnet_kubernetes::gc::{self, ClusterRun, time_until};
 use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::error::InfraError;
+use trialnet_report::exit;
 use trialnet_report::table::table_with_header;
 use trialnet_report::ui::Ui;
 
 use super::options::ReadClusterArgs;
 use crate::error::Result;
-use crate::exit;
 
 /// API server timeout for a cluster that was not named explicitly.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,11 +7,11 @@ use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::access::roles::{self, Options, Place, Subject};
 use trialnet_kubernetes::api::Manifest;
 use trialnet_model::PullSecret;
+use trialnet_report::exit;
 use trialnet_report::text::wrap_indented;
 use trialnet_report::ui::Ui;
 
 use crate::error::CommandError;
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RbacArgs {

@@ -7,12 +7,12 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, CommandFactory, ValueHint};
 use trialnet_chains::Registry;
 use trialnet_model::error::with_causes;
+use trialnet_report::exit;
 use trialnet_report::run_dir::{HOME, RunDirError, create_git_ignored};
 use trialnet_report::ui::{Ui, paint};
 
 use super::context::print_json;
 use crate::error::{Result, UsageContext};
-use crate::exit;
 
 /// The file in [`HOME`] to which `init` writes the schema for editors.
 const SCHEMA_FILE: &str = "scenario.schema.json";
@@ -64,7 +64,7 @@ pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
     let schema = if args.definition {
         trialnet_scenario::definition_schema()
     } else if args.control {
-        crate::control::api::schema()
+        trialnet_control::api::schema()
     } else {
         trialnet_scenario::editor_schema(Registry::current())
     };

@@ -15,11 +15,12 @@ use trialnet_kubernetes::{node_agents, objects};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, PullPolicy, ScenarioPlan, env};
+use trialnet_report::exit;
 
 use super::context::Context;
 use super::scenarios::LoadArgs;
+use crate::backend;
 use crate::error::CommandError;
-use crate::{backend, exit};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RenderArgs {

@@ -7,12 +7,11 @@ use itertools::Itertools;
 use trialnet_report::compare::{Comparison, Side, Threshold};
 use trialnet_report::run_dir::LATEST;
 use trialnet_report::ui::Ui;
-use trialnet_report::{page, suite};
+use trialnet_report::{exit, page, suite};
 
 use super::context::Context;
 use super::watch;
 use crate::error::{CommandError, Result, UsageContext};
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReportArgs {

@@ -23,7 +23,7 @@ use trialnet_report::summary::{Layout, format_leftovers};
 use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::text::prefixed;
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::{markdown, repeated};
+use trialnet_report::{exit, markdown, repeated};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 use trialnet_tasks as tasks;
 
@@ -36,7 +36,6 @@ use super::watch;
 use crate::detached::{self, DEFAULT_LIFETIME, Detached, Detachment};
 use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};
-use crate::exit;
 use crate::run::{self, Mode, RunOptions, RunOutcome};
 
 #[derive(Clone, Debug, Args)]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use itertools::Itertools;
 use trialnet_model::{BackendKind, ScenarioPlan, count, list};
+use trialnet_report::exit;
 use trialnet_report::ui::Ui;
 use trialnet_report::ui::annotation::Annotation;
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
@@ -12,7 +13,7 @@ use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Sever
 use super::files::select;
 use super::options::{ClusterFileArg, ParamArgs};
 use crate::error::{CommandError, Result, UsageContext};
-use crate::{exit, run};
+use crate::run;
 
 /// The maximum number of run names that an error message lists.
 const MAX_NAMES: usize = 20;

@@ -9,10 +9,13 @@ use std::time::Duration;
 use clap::{Args, ValueHint};
 use futures::StreamExt as _;
 use trialnet_agent::process::process_table::ProcessId;
+use trialnet_control::RunHandle;
+use trialnet_control::api::{ControlError, FinishResult, RunEvent, StepRequest, StepSource};
 use trialnet_model::error::BoxError;
 use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;
 use trialnet_model::{Ms, env};
+use trialnet_report::exit;
 use trialnet_report::node_names::format_node_names;
 use trialnet_report::run_dir::{relative_path, short_path};
 use trialnet_report::terminal::{Terminal, Verbosity};
@@ -26,11 +29,8 @@ use super::options::{Backend, ClusterArgs};
 use super::run::{link_latest_at_start, print_leftovers};
 use super::scenarios::{LoadArgs, reject_scenario};
 use super::status::render_with_commands;
-use crate::control::RunHandle;
-use crate::control::api::{ControlError, FinishResult, RunEvent, StepRequest, StepSource};
 use crate::detached::{self, Detached, Detachment};
 use crate::error::{CommandError, Result};
-use crate::exit;
 use crate::run::Mode;
 
 /// How long an event that precedes a response may arrive after it.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueHint};
 use trialnet_model::{Capability, count};
+use trialnet_report::exit;
 use trialnet_report::run_dir::HOME;
 use trialnet_report::ui::paint;
 
@@ -12,7 +13,6 @@ use super::context::Context;
 use super::options::ClusterArgs;
 use super::plan::schedule_table;
 use crate::error::{CommandError, Result, UsageContext};
-use crate::exit;
 use crate::shrink::chaos::{Failure, ShrinkOptions, shrink};
 use crate::shrink::trials::Budget;
 

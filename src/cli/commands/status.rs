@@ -1,19 +1,18 @@
 //! `trialnet status` and `env`: describe a running network.
 
 use clap::Args;
+use trialnet_control::RunHandle;
+use trialnet_control::api::{NodeStatus, Stage, Status};
 use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;
-use trialnet_report::finding;
 use trialnet_report::run_dir::relative_path;
 use trialnet_report::table::table_with_header;
 use trialnet_report::text::{keyword, strip_controls};
 use trialnet_report::ui::Ui;
+use trialnet_report::{exit, finding};
 
 use super::context::{Context, print_json};
-use crate::control::RunHandle;
-use crate::control::api::{NodeStatus, Stage, Status};
 use crate::error::Result;
-use crate::exit;
 
 /// The maximum length of each part of a finding, in characters.
 const FINDING_WIDTH: usize = 200;

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use itertools::Itertools;
 use trialnet_model::count;
+use trialnet_report::exit;
 use trialnet_report::ui::Ui;
 use trialnet_scenario::LoadedScenario;
 
 use super::options::{Backend, ClusterFileArg, ParamArgs};
 use super::scenarios::{LoadArgs, find_files};
 use crate::error::Result;
-use crate::exit;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ValidateArgs {

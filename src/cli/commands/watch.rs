@@ -3,15 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
+use trialnet_control::RunHandle;
 use trialnet_report::run_dir::{RunDirError, relative_path};
 use trialnet_report::stored_run::{RunProgress, StoredRun};
 use trialnet_report::ui::{Ui, paint};
-use trialnet_report::{live, page};
+use trialnet_report::{exit, live, page};
 
 use super::context::Context;
-use crate::control::RunHandle;
 use crate::error::{CommandError, Result};
-use crate::exit;
 
 /// Serves a run's live report until the run ends or the command is interrupted. Prints the verdict, but does not use it
 /// as the exit code.

@@ -80,7 +80,7 @@ pub(crate) async fn explore(
         .run_until_cancelled(Box::pin(merge_results(&mut job, &spec, store, limits)))
         .await;
     if let Some(leftovers) = format_leftovers(&job.remove().await) {
-        return Err(CommandError::new(crate::exit::INFRASTRUCTURE, leftovers));
+        return Err(CommandError::new(trialnet_report::exit::INFRASTRUCTURE, leftovers));
     }
     merged.unwrap_or(Ok(()))
 }

@@ -13,6 +13,7 @@ use trialnet_model::record::assertions::{GOAL, REACHED};
 use trialnet_model::record::input::InputEvent;
 use trialnet_model::record::{Event, Phase, Record, StepState};
 use trialnet_model::verdict::Finding;
+use trialnet_report::exit;
 use trialnet_report::finding::{blames_chain, message_rows};
 use trialnet_report::run_dir::LOGS;
 use trialnet_report::summary::format_leftovers;
@@ -20,7 +21,6 @@ use trialnet_scenario::explore::Generator;
 
 use super::signature::{LastStates, id_of};
 use crate::error::{CommandError, Result};
-use crate::exit;
 use crate::run::RunOptions;
 use crate::shrink::trials::run_trial;
 

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::join_all;
 use trialnet_model::plan::explore::{Candidate, CandidateResult, Entry, Failure, Reproducer};
+use trialnet_report::exit;
 use trialnet_report::exploration::run_path;
 
 use super::runner::Runner;
 use super::store::Store;
 use crate::error::{CommandError, Result};
-use crate::exit;
 use crate::shrink::minimize::minimize;
 use crate::shrink::trials::{Budget, Trials};
 

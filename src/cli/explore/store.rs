@@ -13,6 +13,7 @@ use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;
 use trialnet_model::{STORED_FORMAT, count};
+use trialnet_report::exit;
 use trialnet_report::exploration::{PAGE, Results, scenario_path};
 use trialnet_report::run_dir::write_atomically;
 use trialnet_report::text::strip_controls;
@@ -20,7 +21,6 @@ use trialnet_report::ui::Ui;
 use trialnet_scenario::explore::Generator;
 
 use crate::error::{CommandError, Result, UsageContext as _};
-use crate::exit;
 
 const BASE: &str = "base.toml";
 const RESULTS: &str = "results.jsonl";

@@ -16,6 +16,7 @@ use trialnet_engine::Cancel;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::{FaultReport, Report};
 use trialnet_model::{Ms, ScheduledFault, count};
+use trialnet_report::exit;
 use trialnet_report::run_dir::is_network_path;
 use trialnet_report::summary::format_leftovers;
 use trialnet_report::time::elapsed;
@@ -27,7 +28,6 @@ pub(crate) use self::failure::Failure;
 use super::minimize::minimize;
 use super::trials::{Budget, Trials, run_trial};
 use crate::error::{CommandError, Result};
-use crate::exit;
 use crate::run::{self, RunOptions};
 
 /// Options for the search for the smallest fault schedule that still fails.

@@ -6,11 +6,11 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use trialnet_engine::Cancel;
 use trialnet_model::record::Event;
+use trialnet_report::exit;
 use trialnet_scenario::LoadedScenario;
 use trialnet_tasks as tasks;
 
 use crate::error::{CommandError, Result};
-use crate::exit;
 use crate::run::{self, RunOptions, RunOutcome};
 
 /// Runs a scenario in its own task. `observe` folds the events of each network's directory into a `State`.

@@ -2,9 +2,9 @@
 
 use trialnet_model::record::load::{Limit, LoadPeriod};
 use trialnet_model::series::{BuiltinSeries, SeriesReport, Statistic};
+use trialnet_samples::run as sample;
 
 use super::*;
-use crate::sample;
 
 /// Returns a run with a load of this `throughput`, a p95 latency in seconds, and a block time of 200 ms.
 pub(crate) fn run(mut report: Report, throughput: f64, latency: f64) -> RunMetrics {

@@ -393,8 +393,9 @@ impl Collector {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_samples::run as sample;
+
     use super::*;
-    use crate::sample;
 
     /// Returns a collector for four validators that produce a block every 200 ms for three seconds. The network is
     /// ready after the fifth block.

@@ -224,10 +224,10 @@ impl Segment {
 #[cfg(test)]
 mod tests {
     use trialnet_model::record::Record;
+    use trialnet_samples::run as sample;
 
     use super::*;
     use crate::page::collector::Collector;
-    use crate::sample;
 
     #[test]
     fn downsampling_keeps_endpoints_and_regressions() {

@@ -14,8 +14,9 @@ use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{
     BackendKind, Bounds, Condition, Disruption, Expect, Fault, Invariants, Ms, Network, Node, NodeName, Persistence,
-    Repeat, Role, STORED_FORMAT, Start, StartCondition, Timeouts, Tx, TxBody, Window, sample,
+    Repeat, Role, STORED_FORMAT, Start, StartCondition, Timeouts, Tx, TxBody, Window,
 };
+use trialnet_testutil::sample;
 
 use super::*;
 

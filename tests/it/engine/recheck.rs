@@ -286,5 +286,5 @@ async fn a_teardown_panic_is_an_internal_error_and_leaks_nothing() {
     let ended = run(plan(vec![("", progress(1))]), Tamper::PanicAtEnd).await;
     ended.assert_verdict(Verdict::Infrastructure);
     assert_eq!(ended.codes(), [("infra/internal", None)]);
-    assert_eq!(trialnet_cli::exit::for_report(&ended.finished.report), 1);
+    assert_eq!(trialnet_report::exit::for_report(&ended.finished.report), 1);
 }

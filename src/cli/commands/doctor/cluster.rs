@@ -353,7 +353,7 @@ mod tests {
     };
 
     fn sample_plan() -> Plan {
-        let mut plan = trialnet_report::sample::plan();
+        let mut plan = trialnet_samples::run::plan();
         let chain = trialnet_chains::chain_by_name(&plan.network.chain);
         plan.network.adapter_definition = trialnet_samples::empty_network(chain).adapter_definition;
         plan
@@ -415,7 +415,7 @@ mod tests {
             .chain([check_pod_security(Ok(None))])
             .collect();
         insta::assert_snapshot!(rendered(&checks));
-        assert_eq!(doctor::exit_code(&checks), crate::exit::INFRASTRUCTURE);
+        assert_eq!(doctor::exit_code(&checks), trialnet_report::exit::INFRASTRUCTURE);
     }
 
     #[test]

@@ -3,11 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools as _;
+use trialnet_control::RunHandle;
+use trialnet_control::api::ControlError;
 use trialnet_model::env;
 use trialnet_model::error::InfraCode;
-
-use crate::control::RunHandle;
-use crate::control::api::ControlError;
 
 /// Connects to the run that `TRIALNET_CONTROL` names, or else to the only one of the current project.
 ///

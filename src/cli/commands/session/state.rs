@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use trialnet_agent::registry::{self, RunLiveness};
 use trialnet_model::Plan;
 use trialnet_model::codes::scenario as code;
+use trialnet_report::exit;
 use trialnet_report::run_dir::relative_path;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::document::{Document, network_path};
@@ -15,7 +16,7 @@ use trialnet_state::{Manifest, StateDir, check_saved_homes};
 
 use crate::commands::scenarios::reject_scenario;
 use crate::error::{CommandError, Result};
-use crate::{exit, run};
+use crate::run;
 
 /// How long the process of a session that has just been killed may still appear to be alive.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);

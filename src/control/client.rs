@@ -14,7 +14,7 @@ use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::{env, json};
 use trialnet_tasks::join_all;
 
-use super::api::{
+use crate::api::{
     Account, ControlError, Endpoints, ExecRequest, ExecResult, FinishRequest, FinishResult, HealRequest, HealResult,
     RunEvent, RunInfo, Status, StepRequest, StepResult, StepSource,
 };
@@ -99,7 +99,9 @@ impl RunHandle {
         &self.info
     }
 
-    pub(crate) fn has_name(&self, name: &str) -> bool {
+    /// Returns whether `name` is the ID of the run or the name of its scenario.
+    #[must_use]
+    pub fn has_name(&self, name: &str) -> bool {
         self.info.scenario == name || self.info.run == name
     }
 

@@ -6,8 +6,8 @@ use trialnet_model::quorum::{ConsensusModel, ExpectedLiveness};
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord};
 use trialnet_model::verdict::{Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::*;
-
-use super::describe::title;
+use trialnet_testutil::sample;
+use trialnet_report::describe::title;
 
 pub fn plan() -> Plan {
     let validators = names("validator", 4);
@@ -609,7 +609,6 @@ pub fn oversized() -> Report {
 }
 
 /// Validates a scenario for the local backend.
-#[cfg(test)]
 pub fn load_plan(text: &str) -> Plan {
     let options = trialnet_scenario::Options {
         seed: Some(1),

@@ -24,30 +24,30 @@ use tokio_util::task::AbortOnDropHandle;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::plan::secrets;
 use trialnet_model::record::json_line;
+use trialnet_report::exit;
 use trialnet_tasks as tasks;
 
-use super::api::ControlError;
-use super::live_run::{LiveRun, Sender};
-use crate::exit;
+use crate::api::ControlError;
+use crate::live_run::{LiveRun, Sender};
 
 /// How long the clients get to read their last responses after the run.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A listening control socket. Dropping it removes the socket.
-pub(crate) struct Server {
+pub struct Server {
     socket: PathBuf,
     task: AbortOnDropHandle<io::Result<()>>,
 }
 
 impl Server {
     /// Makes the run unreachable for new clients.
-    pub(crate) fn remove_socket(&self) {
+    pub fn remove_socket(&self) {
         // `trialnet gc` removes a socket that remains.
         drop(std::fs::remove_file(&self.socket));
     }
 
     /// Waits until the pending responses have been sent. Call it once [`LiveRun::leftovers`] is set.
-    pub(crate) async fn close(mut self) {
+    pub async fn close(mut self) {
         drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut self.task).await);
     }
 }
@@ -69,7 +69,7 @@ impl Connected<IncomingStream<'_, UnixListener>> for Peer {
 }
 
 /// Listens on the run's socket until the run has ended.
-pub(crate) fn serve(run: Arc<LiveRun>) -> io::Result<Server> {
+pub fn serve(run: Arc<LiveRun>) -> io::Result<Server> {
     let socket = run.info.control.clone();
     let listener = UnixListener::bind(&socket)?;
     std::fs::set_permissions(&socket, Permissions::from_mode(0o600))?;
@@ -125,7 +125,7 @@ async fn route(
         ("GET", "/v1/run") => respond(&run.info),
         ("GET", "/v1/status") => respond_masked(run.status().await),
         ("GET", "/v1/endpoints") => respond(run.started_networks().endpoints()),
-        ("GET", "/v1/accounts") => respond(run.started_networks().accounts()),
+        ("GET", "/v1/accounts") => respond(run.accounts()),
         ("GET", "/v1/env") => respond(run.started_networks().env()),
         ("GET", "/v1/events") => stream_events(run),
         ("POST", "/v1/steps") => respond_masked(run.run_step(parse(&body)?, sender).await?),

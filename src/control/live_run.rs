@@ -14,18 +14,17 @@ use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Finding, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::{Action, Ms, Plan};
 use trialnet_report::run_dir::{REPLAY, SCENARIO};
-use trialnet_report::{finding, summary};
+use trialnet_report::{exit, finding, summary};
 use trialnet_scenario::script::{Draft, Script};
 use trialnet_scenario::{LoadedScenario, Options, RenderStyle, Severity};
 use trialnet_tasks as tasks;
 
-use super::api::{
-    ControlError, FinishRequest, FinishResult, HealRequest, HealResult, RunEvent, RunInfo, Stage, Status, StepRequest,
-    StepResult, StepSource, StepState,
+use crate::api::{
+    Account, ControlError, FinishRequest, FinishResult, HealRequest, HealResult, RunEvent, RunInfo, Stage, Status,
+    StepRequest, StepResult, StepSource, StepState,
 };
-use super::progress::Progress;
-use super::status::{Networks, qualify};
-use crate::exit;
+use crate::progress::Progress;
+use crate::status::{Networks, qualify};
 
 /// The maximum length of each part of a finding that an error quotes, in characters.
 const FINDING_WIDTH: usize = 300;
@@ -34,19 +33,20 @@ const FAILURE_MARGIN: Ms = Ms::secs(5);
 
 /// Who has sent a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sender {
+pub(crate) enum Sender {
     /// The command of a `run` step of the same run. It sends the step again in a replay.
     Step,
     External,
 }
 
 /// The state behind the control API of one run.
-pub(crate) struct LiveRun {
-    pub(crate) info: RunInfo,
+pub struct LiveRun {
+    /// The facts about the run that never change.
+    pub info: RunInfo,
     /// Set when the records have ended. The network may still be held.
-    pub(crate) report: SetOnce<Report>,
+    pub report: SetOnce<Report>,
     /// Set after the teardown, to the descriptions of the resources that it could not remove.
-    pub(crate) leftovers: SetOnce<Vec<String>>,
+    pub leftovers: SetOnce<Vec<String>>,
     loaded: LoadedScenario,
     validation: Options,
     /// The run ID and the handle of each network.
@@ -64,12 +64,10 @@ pub(crate) struct LiveRun {
 }
 
 impl LiveRun {
-    pub(crate) fn new(
-        info: RunInfo,
-        loaded: LoadedScenario,
-        validation: Options,
-        networks: Vec<(String, Control)>,
-    ) -> Self {
+    /// Creates the state of a run of `loaded`. Sent steps are validated with `validation`. `networks` has the run ID and
+    /// the handle of each network.
+    #[must_use]
+    pub fn new(info: RunInfo, loaded: LoadedScenario, validation: Options, networks: Vec<(String, Control)>) -> Self {
         Self {
             info,
             report: SetOnce::new(),
@@ -87,7 +85,7 @@ impl LiveRun {
     }
 
     /// Processes an event of the network at this position in [`trialnet_model::ScenarioPlan::networks`].
-    pub(crate) fn apply(&self, network: usize, event: &Event) {
+    pub fn apply(&self, network: usize, event: &Event) {
         let was_running = self.stage() == Stage::Running;
         lock(&self.progress).apply(network, event);
         if was_running && self.stage() != Stage::Running && self.networks[network].1.is_open_ended() {
@@ -103,12 +101,13 @@ impl LiveRun {
         }
     }
 
-    pub(crate) fn stage(&self) -> Stage {
+    /// Returns how far the run has come.
+    pub fn stage(&self) -> Stage {
         lock(&self.progress).stage()
     }
 
     /// Makes the run end. Only a session can still pass, and only without `interrupt`.
-    pub(crate) fn request_finish(&self, interrupt: bool) {
+    pub fn request_finish(&self, interrupt: bool) {
         let is_past_steps = self.stage() == Stage::Finishing;
         for (_, control) in &self.networks {
             if !interrupt && (control.is_open_ended() || is_past_steps) {
@@ -119,11 +118,11 @@ impl LiveRun {
         }
     }
 
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<Arc<RunEvent>> {
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<RunEvent>> {
         lock(&self.progress).events.subscribe()
     }
 
-    pub(super) fn started_networks(&self) -> Networks {
+    pub(crate) fn started_networks(&self) -> Networks {
         Networks(
             self.networks
                 .iter()
@@ -132,8 +131,12 @@ impl LiveRun {
         )
     }
 
+    pub(crate) fn accounts(&self) -> Vec<Account> {
+        self.started_networks().accounts(self.validation.chains)
+    }
+
     /// Determines whether the process `pid` belongs to this run.
-    pub(super) fn identify_sender(&self, pid: Option<u32>) -> Sender {
+    pub(crate) fn identify_sender(&self, pid: Option<u32>) -> Sender {
         let is_own = |pid| {
             self.networks
                 .iter()
@@ -146,7 +149,7 @@ impl LiveRun {
         }
     }
 
-    pub(super) async fn status(&self) -> Status {
+    pub(crate) async fn status(&self) -> Status {
         let networks = self.started_networks();
         let nodes = networks.read_nodes().await;
         let state = self.stage();
@@ -158,13 +161,13 @@ impl LiveRun {
             nodes,
             faults: networks.faults(state == Stage::Held),
             findings: self.findings(),
-            accounts: networks.accounts(),
+            accounts: self.accounts(),
             env: networks.env(),
         }
     }
 
     /// Validates a step, runs it and waits for its result.
-    pub(super) async fn run_step(
+    pub(crate) async fn run_step(
         self: &Arc<Self>,
         request: StepRequest,
         sender: Sender,
@@ -244,7 +247,7 @@ impl LiveRun {
     }
 
     /// Reverts faults: those of sent steps with a `heal` step, which is replayed, and all others manually.
-    pub(super) async fn heal(
+    pub(crate) async fn heal(
         self: &Arc<Self>,
         request: HealRequest,
         sender: Sender,
@@ -290,7 +293,7 @@ impl LiveRun {
     }
 
     /// Ends the run, and waits until its network has been removed.
-    pub(super) async fn finish(&self, request: FinishRequest) -> FinishResult {
+    pub(crate) async fn finish(&self, request: FinishRequest) -> FinishResult {
         self.request_finish(request.interrupt);
         let leftovers = self.leftovers.wait().await.clone();
         let report = self.report.wait().await.clone();

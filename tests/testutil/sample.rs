@@ -1,6 +1,6 @@
 //! Short constructors for the faults in tests.
 
-use crate::{
+use trialnet_model::{
     Disruption, Fault, FaultDuration, Fill, Impairment, KubeNodeAction, LinkSet, Ms, NodeName, Outage, ProcessAction,
     Removal, Targets, VolumeCondition,
 };

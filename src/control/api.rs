@@ -13,8 +13,7 @@ use trialnet_model::BackendKind;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_model::record::TimedRecord;
 use trialnet_model::verdict::{Finding, Report, Verdict};
-
-use crate::exit;
+use trialnet_report::exit;
 
 /// The addresses at which the host reaches each node and service, by port name.
 pub type Endpoints = BTreeMap<String, BTreeMap<String, SocketAddr>>;
@@ -319,7 +318,8 @@ impl ControlError {
         !self.code.starts_with("infra/")
     }
 
-    pub(crate) fn new(code: InfraCode, message: impl Into<String>) -> Self {
+    /// Creates an error without help.
+    pub fn new(code: InfraCode, message: impl Into<String>) -> Self {
         let exit_code = match code {
             InfraCode::InvalidRequest | InfraCode::RunNotFound | InfraCode::RunAmbiguous => exit::USAGE,
             _ => exit::INFRASTRUCTURE,

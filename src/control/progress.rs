@@ -12,24 +12,24 @@ use trialnet_report::state::RunState;
 use trialnet_report::terminal::describe_event;
 use trialnet_scenario::script::Position;
 
-use super::api::{RunEvent, Stage};
+use crate::api::{RunEvent, Stage};
 
 /// The number of events by which a client may fall behind before it misses some.
 const EVENT_BUFFER: usize = 8192;
 
 /// The state of all networks of a run, and the stream of their events.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// The state of each network, in the order of [`ScenarioPlan::networks`].
     networks: Vec<RunState>,
     /// The sequence number of the last event.
-    pub(super) last_event: u64,
-    pub(super) events: broadcast::Sender<Arc<RunEvent>>,
+    pub(crate) last_event: u64,
+    pub(crate) events: broadcast::Sender<Arc<RunEvent>>,
     /// When a step last began or ended, or else when the network became ready.
     last_activity: Option<Instant>,
 }
 
 impl Progress {
-    pub(super) fn new(plan: &ScenarioPlan) -> Self {
+    pub(crate) fn new(plan: &ScenarioPlan) -> Self {
         Self {
             networks: plan.networks().iter().cloned().map(RunState::new).collect(),
             last_event: 0,
@@ -39,7 +39,7 @@ impl Progress {
     }
 
     /// Processes an event of the network at this position, and passes it to the subscribers.
-    pub(super) fn apply(&mut self, network: usize, event: &Event) {
+    pub(crate) fn apply(&mut self, network: usize, event: &Event) {
         let state = &mut self.networks[network];
         let message = describe_event(state, event);
         state.apply(event);
@@ -64,7 +64,7 @@ impl Progress {
     }
 
     /// Returns the stage of the network that has got furthest.
-    pub(super) fn stage(&self) -> Stage {
+    pub(crate) fn stage(&self) -> Stage {
         let stage_of = |network: &RunState| match network.phase() {
             _ if network.is_held => Stage::Held,
             Some(Phase::Settling | Phase::Auditing | Phase::TearingDown) => Stage::Finishing,
@@ -75,7 +75,7 @@ impl Progress {
     }
 
     /// Returns the findings of all networks.
-    pub(super) fn findings(&self) -> Vec<Finding> {
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         self.networks
             .iter()
             .flat_map(|network| network.findings.clone())
@@ -83,12 +83,12 @@ impl Progress {
     }
 
     /// Returns whether the injection of the fault `id` was verified. The fault may have ended since.
-    pub(super) fn is_verified(&self, id: &str) -> bool {
+    pub(crate) fn is_verified(&self, id: &str) -> bool {
         self.networks.iter().any(|network| network.verified_faults.contains(id))
     }
 
     /// Returns where a step that is sent now belongs in the scenario.
-    pub(super) fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         let networks = || self.networks.iter();
         let last_step = networks().filter_map(|network| network.last_begun_step).max();
         Position {

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
-use trialnet_chain::{RPC, chain_id, describe_accounts};
-use trialnet_chains::chain_by_name;
+use trialnet_chain::{ChainSet, RPC, chain_id, describe_accounts};
 use trialnet_engine::{Inspector, NodeSnapshot};
 use trialnet_model::error::InfraCode;
 use trialnet_model::plan::command::Exit;
@@ -12,13 +11,13 @@ use trialnet_model::record::process::ExecutionState;
 use trialnet_model::{Ms, Plan};
 use trialnet_report::describe::describe_fault;
 
-use super::api::{Account, ControlError, Endpoints, ExecRequest, ExecResult, FaultStatus, NodeState, NodeStatus};
+use crate::api::{Account, ControlError, Endpoints, ExecRequest, ExecResult, FaultStatus, NodeState, NodeStatus};
 
 const DEFAULT_EXEC_TIMEOUT: Ms = Ms::secs(60);
 const MAX_EXEC_TIMEOUT: Ms = Ms::secs(24 * 60 * 60);
 
 /// Returns the name by which the API refers to a node, account or fault of the network of `plan`.
-pub(super) fn qualify(plan: &Plan, name: &str) -> String {
+pub(crate) fn qualify(plan: &Plan, name: &str) -> String {
     match plan.network_name() {
         Some(network) => format!("{network}/{name}"),
         None => name.to_owned(),
@@ -26,18 +25,18 @@ pub(super) fn qualify(plan: &Plan, name: &str) -> String {
 }
 
 /// The networks of a run whose nodes exist.
-pub(super) struct Networks(pub(super) Vec<Inspector>);
+pub(crate) struct Networks(pub(super) Vec<Inspector>);
 
 impl Networks {
-    pub(super) fn chain_id(&self) -> Option<String> {
+    pub(crate) fn chain_id(&self) -> Option<String> {
         self.0.first().map(|network| chain_id(network.plan()))
     }
 
-    pub(super) fn env(&self) -> BTreeMap<String, String> {
+    pub(crate) fn env(&self) -> BTreeMap<String, String> {
         self.0.first().map(Inspector::env).unwrap_or_default()
     }
 
-    pub(super) fn endpoints(&self) -> Endpoints {
+    pub(crate) fn endpoints(&self) -> Endpoints {
         let mut endpoints = Endpoints::new();
         for network in &self.0 {
             for (node, ports) in network.endpoints() {
@@ -47,11 +46,11 @@ impl Networks {
         endpoints
     }
 
-    pub(super) fn accounts(&self) -> Vec<Account> {
+    pub(crate) fn accounts(&self, chains: &ChainSet) -> Vec<Account> {
         let mut all = Vec::new();
         for plan in self.0.iter().map(Inspector::plan) {
             let accounts: Vec<Account> =
-                serde_json::from_value(describe_accounts(chain_by_name(&plan.network.chain), plan))
+                serde_json::from_value(describe_accounts(chains.by_name(&plan.network.chain), plan))
                     .expect("the template variable has the same fields");
             all.extend(accounts.into_iter().map(|account| Account {
                 name: qualify(plan, &account.name),
@@ -62,7 +61,7 @@ impl Networks {
     }
 
     /// Lists the active faults. Those of a network that `is_held` no longer expire.
-    pub(super) fn faults(&self, is_held: bool) -> Vec<FaultStatus> {
+    pub(crate) fn faults(&self, is_held: bool) -> Vec<FaultStatus> {
         let mut all = Vec::new();
         for network in &self.0 {
             all.extend(network.faults().into_iter().map(|active| {
@@ -82,7 +81,7 @@ impl Networks {
         all
     }
 
-    pub(super) async fn read_nodes(&self) -> Vec<NodeStatus> {
+    pub(crate) async fn read_nodes(&self) -> Vec<NodeStatus> {
         let mut all = Vec::new();
         for network in &self.0 {
             let mut endpoints = network.endpoints();
@@ -112,7 +111,7 @@ impl Networks {
         all
     }
 
-    pub(super) async fn exec(&self, request: ExecRequest) -> Result<ExecResult, ControlError> {
+    pub(crate) async fn exec(&self, request: ExecRequest) -> Result<ExecResult, ControlError> {
         if request.command.is_empty() {
             return Err(ControlError::new(InfraCode::InvalidRequest, "`command` is empty"));
         }

@@ -11,5 +11,5 @@ mod server;
 mod status;
 
 pub use self::client::RunHandle;
-pub(crate) use self::live_run::LiveRun;
-pub(crate) use self::server::{Server, serve};
+pub use self::live_run::LiveRun;
+pub use self::server::{Server, serve};

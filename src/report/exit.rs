@@ -5,7 +5,8 @@
 use trialnet_model::ScenarioPlan;
 use trialnet_model::error::InfraCode;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_report::outcome::effective_verdict;
+
+use crate::outcome::effective_verdict;
 
 /// Every scenario passed, or the command succeeded.
 pub const PASSED: u8 = 0;
@@ -133,7 +134,7 @@ mod tests {
 
     #[test]
     fn internal_error_is_distinguished_from_infrastructure_error() {
-        let mut report = trialnet_report::sample::violated();
+        let mut report = trialnet_samples::run::violated();
         report.verdict = Verdict::Infrastructure;
         report.findings.truncate(1);
         report.findings[0].code = InfraCode::SupervisorExited.into();
