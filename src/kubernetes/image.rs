@@ -70,21 +70,13 @@ impl BuiltImage {
     }
 }
 
-/// Builds an image from a binary on this host, given as a path or a name on PATH.
+/// Builds an image from the host binary `program`, a path or a name on PATH. `called` is its file name in the image;
+/// `None` keeps its own name. `library_path` is the `LD_LIBRARY_PATH` with which the binary will run, or empty.
 ///
 /// # Errors
 /// `infra/binary-not-found` if it does not exist; `infra/image-binary` if it cannot run in an image: a script, a binary
 /// for another platform, or one with a missing library.
-pub fn from_binary(program: &Path) -> Result<BuiltImage, InfraError> {
-    from_binary_named(program, None, "")
-}
-
-/// Builds an image from the host binary `program`. `called` is its file name in the image; `None` keeps its own name.
-/// `library_path` is the `LD_LIBRARY_PATH` with which the binary will run, or empty.
-///
-/// # Errors
-/// See [`from_binary`].
-pub fn from_binary_named(program: &Path, called: Option<&str>, library_path: &str) -> Result<BuiltImage, InfraError> {
+pub fn from_binary(program: &Path, called: Option<&str>, library_path: &str) -> Result<BuiltImage, InfraError> {
     let path = locate(program)?;
     let file_name = path.file_name().unwrap_or_default().to_string_lossy();
     let program = format!("{BIN_DIR}/{}", called.unwrap_or(&file_name));

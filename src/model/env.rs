@@ -130,12 +130,6 @@ pub fn lease() -> Result<Option<Ms>, EnvError> {
     seconds(LEASE)
 }
 
-/// Returns whether tests should update generated files, that is, whether [`BLESS`] is `1`.
-#[must_use]
-pub fn bless() -> bool {
-    var(BLESS).as_deref() == Some("1")
-}
-
 /// Returns the default seed from [`SEED`], if set.
 ///
 /// # Errors

@@ -227,16 +227,6 @@ impl fmt::Display for SeriesCondition {
 }
 
 impl Condition {
-    /// Returns the condition that the current value of `series` is within `bounds`.
-    #[must_use]
-    pub fn series_in(series: BuiltinSeries, bounds: Bounds) -> Self {
-        Self::Series(Box::new(SeriesCondition {
-            series: Series::Builtin(series),
-            statistic: Statistic::Last,
-            test: bounds.into(),
-        }))
-    }
-
     /// Returns the built-in series that the condition tests, if any.
     #[must_use]
     pub const fn builtin_series(&self) -> Option<BuiltinSeries> {

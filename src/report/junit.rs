@@ -193,7 +193,8 @@ fn skipped(message: &str) -> TestCaseStatus {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample;
+    use trialnet_samples::run as sample;
+
     use super::*;
 
     #[test]

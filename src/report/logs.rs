@@ -5,7 +5,7 @@ mod format;
 pub(crate) mod notable;
 pub(crate) mod quotes;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod times;
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use itertools::Itertools as _;
 pub(crate) use self::format::Level;
 use self::times::Chunk;
 pub(crate) use self::times::TimesWriter;
-pub use self::times::{LogIndex, append_at};
+pub use self::times::LogIndex;
 use crate::text::strip_controls;
 
 /// The most bytes of logs that a report reads: about 250,000 lines.

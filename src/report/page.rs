@@ -118,9 +118,9 @@ mod tests {
     use serde_json::{Value, json};
     use trialnet_model::Plan;
     use trialnet_model::record::{Event, TimedRecord};
+    use trialnet_samples::run as sample;
 
     use super::super::run_dir::RunDir;
-    use super::super::sample;
     use super::*;
 
     fn write_run_dir(plan: &Plan, records: &[TimedRecord]) -> tempfile::TempDir {

@@ -89,8 +89,8 @@ fn timing_rows(runs: &[&RunMetrics]) -> Vec<[String; 4]> {
 #[cfg(test)]
 mod tests {
     use trialnet_model::verdict::Report;
+    use trialnet_samples::run as sample;
 
-    use super::super::sample;
     use super::*;
 
     fn repetition(number: u64, mut report: Report) -> RunMetrics {

@@ -179,8 +179,8 @@ pub(crate) fn phase_name(phase: Phase) -> String {
 mod tests {
     use trialnet_model::Plan;
     use trialnet_model::record::{Record, RpcFailure, StepState, TimedRecord};
+    use trialnet_samples::run as sample;
 
-    use super::super::sample;
     use super::*;
 
     fn state_after(plan: &Plan, records: impl IntoIterator<Item = TimedRecord>) -> RunState {

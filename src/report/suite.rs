@@ -457,7 +457,7 @@ pub(crate) mod tests {
         let lines = suite.results.iter().zip(1..);
         let lines = lines.map(|(result, number)| result.format_line(&format!("{number}/4"), 80));
         let mut parts = lines
-            .chain(suite.format_failures(Layout::brief(&Ui::memory().0)))
+            .chain(suite.format_failures(Layout::brief(&trialnet_testutil::capture(Ui::with_streams).0)))
             .chain([suite.format_totals(Duration::from_secs(75), 80)]);
         insta::assert_snapshot!(anstream::adapter::strip_str(&parts.join("\n")).to_string());
 

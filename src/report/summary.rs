@@ -588,7 +588,7 @@ mod tests {
     /// Returns the summary of `report`, with `log` as that of `validator-2` in its run directory.
     fn shown(report: &Report, log: &[&str], layout: Layout) -> String {
         let dir = tempfile::tempdir().unwrap();
-        crate::logs::append_at(dir.path(), "validator-2.devnode", -1_000_000, &log.join("\n")).unwrap();
+        crate::logs::tests::append_at(dir.path(), "validator-2.devnode", -1_000_000, &log.join("\n")).unwrap();
         let file = Path::new("scenarios/devnode/kill-one.toml");
         let text = summary(report, &sample::plan().into(), file, dir.path(), layout);
         let text = anstream::adapter::strip_str(&text).to_string();

@@ -272,7 +272,8 @@ impl NetworkReporter {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample;
+    use trialnet_samples::run as sample;
+
     use super::*;
 
     const VERBOSE: Verbosity = Verbosity {
@@ -282,7 +283,7 @@ mod tests {
 
     /// Returns stdout and stderr of the sample run, which has a fork.
     fn shown(verbosity: Verbosity) -> (String, String) {
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let file = Path::new("scenarios/devnode/kill-one.toml");
         let mut terminal = Terminal::new(&ui, &sample::plan().into(), file, verbosity);
         for event in sample::events() {
@@ -307,7 +308,7 @@ mod tests {
 
     #[test]
     fn an_infrastructure_error_has_no_expected_state() {
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let error = trialnet_model::verdict::Finding {
             expected: String::new(),
             observed: "cannot create /data".into(),

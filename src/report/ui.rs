@@ -10,9 +10,6 @@ pub mod paint;
 pub mod progress;
 mod text;
 
-#[doc(hidden)]
-pub mod mock;
-
 use std::error::Error;
 use std::io::{self, IsTerminal, Write, stderr, stdout};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +58,7 @@ pub struct Ui {
 }
 
 /// A function that writes one line to stdout or stderr and appends the newline.
-type Stream = Arc<dyn Fn(&str) -> io::Result<()> + Send + Sync>;
+pub type Stream = Arc<dyn Fn(&str) -> io::Result<()> + Send + Sync>;
 
 /// What a printer and its clones have printed.
 #[derive(Default)]
@@ -103,17 +100,32 @@ impl Ui {
             Color::Never => (ColorChoice::Never, ColorChoice::Never),
         };
         let is_live = stderr().is_terminal() && !env::ci() && env::var(env::TERM).as_deref() != Some("dumb");
+        let out: Stream = Arc::new(move |line| writeln!(AutoStream::new(stdout().lock(), out), "{line}"));
+        let err: Stream = Arc::new(move |line| {
+            // There is nowhere to report this error.
+            drop(writeln!(AutoStream::new(stderr().lock(), err), "{line}"));
+            Ok(())
+        });
+        let width = match terminal_size::terminal_size_of(stderr()) {
+            Some((columns, _)) => usize::from(columns.0).clamp(MIN_WIDTH, MAX_WIDTH),
+            None => MAX_WIDTH,
+        };
         Self {
-            out: Arc::new(move |line| writeln!(AutoStream::new(stdout().lock(), out), "{line}")),
-            err: Arc::new(move |line| {
-                // There is nowhere to report this error.
-                drop(writeln!(AutoStream::new(stderr().lock(), err), "{line}"));
-                Ok(())
-            }),
             bars: is_live.then(|| MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(REDRAW_HZ))),
-            width: terminal_size::terminal_size_of(stderr())
-                .map_or(MAX_WIDTH, |(width, _)| usize::from(width.0).clamp(MIN_WIDTH, MAX_WIDTH)),
             is_interpreted: stdout().is_terminal() || env::ci() || env::var(env::GITHUB_ACTIONS).is_some(),
+            ..Self::with_streams(out, err, width)
+        }
+    }
+
+    /// Creates a printer without a live status, which wraps text to `width` columns.
+    #[must_use]
+    pub fn with_streams(out: Stream, err: Stream, width: usize) -> Self {
+        Self {
+            out,
+            err,
+            bars: None,
+            width,
+            is_interpreted: true,
             history: Arc::default(),
         }
     }
@@ -266,7 +278,7 @@ mod tests {
 
     #[test]
     fn memory_printer_separates_streams_and_strips_color() {
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         ui.out(&paint::good("fine"));
         ui.err("a line\n");
         assert_eq!(captured.out(), "fine\n");
@@ -280,7 +292,7 @@ mod tests {
         #[error("cannot read the run directory")]
         struct Outer(#[source] std::io::Error);
 
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         ui.error(&Outer(std::io::Error::other("no such file")), Some("pass a directory"));
         assert_eq!(
             captured.err(),

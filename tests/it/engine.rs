@@ -40,9 +40,9 @@ use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{StepEnd, Verdict};
 use trialnet_model::*;
-use trialnet_testutil::sample;
 use trialnet_samples::empty_network;
 use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
+use trialnet_testutil::sample;
 
 fn node(index: usize, start: Start) -> Node {
     Node {

@@ -310,7 +310,7 @@ fn the_checked_in_schema_is_current_and_accepts_valid_files() {
     let schema = trialnet_scenario::editor_schema(&trialnet_chains::BUILTIN);
     let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());
     let schema_path = root().join("fixtures/scenario.schema.json");
-    if std::env::var_os("TRIALNET_BLESS").is_some() {
+    if crate::support::is_blessing() {
         fs::write(&schema_path, &text).unwrap();
     }
     let checked_in = fs::read_to_string(&schema_path).unwrap_or_default();
@@ -383,7 +383,7 @@ fn the_definition_schema_is_current_and_accepts_the_shipped_definitions() {
     let schema = trialnet_scenario::definition_schema();
     let text = format!("{}\n", serde_json::to_string_pretty(&schema).unwrap());
     let schema_path = root().join("fixtures/definition.schema.json");
-    if trialnet_model::env::bless() {
+    if crate::support::is_blessing() {
         fs::write(&schema_path, &text).unwrap();
     }
     assert!(

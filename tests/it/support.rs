@@ -151,3 +151,8 @@ pub(crate) fn assert_verdict(report: &serde_json::Value, expected: Verdict, outp
         "unexpected verdict: {actual} (expected {expected})\n{output}"
     );
 }
+
+/// Returns whether tests update the generated files that they check.
+pub(crate) fn is_blessing() -> bool {
+    env::var(env::BLESS).as_deref() == Some("1")
+}

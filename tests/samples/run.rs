@@ -6,9 +6,10 @@ use trialnet_model::quorum::{ConsensusModel, ExpectedLiveness};
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord};
 use trialnet_model::verdict::{Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::*;
-use trialnet_testutil::sample;
 use trialnet_report::describe::title;
+use trialnet_testutil::sample;
 
+/// Returns the plan of the run: four validators, a full node that starts late, and steps with faults.
 pub fn plan() -> Plan {
     let validators = names("validator", 4);
     let mut nodes: Vec<Node> = validators
@@ -176,6 +177,7 @@ pub fn wide_plan() -> Plan {
     plan
 }
 
+/// Returns the names of the first `number` nodes of the group `prefix`.
 pub fn names(prefix: &str, number: usize) -> Vec<NodeName> {
     (0..number).map(|index| format!("{prefix}-{index}")).collect()
 }
@@ -212,10 +214,12 @@ fn expect(what: Condition, within: u64) -> Action {
     })
 }
 
+/// Returns `record` with its time, in milliseconds.
 pub fn at(at: u64, record: Record) -> TimedRecord {
     TimedRecord { at: Ms(at), record }
 }
 
+/// Returns the response to a status poll that was sent at `sent`, in milliseconds.
 pub fn status(node: &str, sent: u64, height: u64) -> Record {
     Record::Sample(Sample {
         node: node.into(),
@@ -230,6 +234,7 @@ pub fn status(node: &str, sent: u64, height: u64) -> Record {
     })
 }
 
+/// Returns the start of a node's process.
 pub fn started(node: &str, generation: u32) -> Record {
     Record::Node {
         node: node.into(),
@@ -242,6 +247,7 @@ pub fn started(node: &str, generation: u32) -> Record {
     }
 }
 
+/// Returns the exit of a node's process, with the end of its log.
 pub fn exited(node: &str, requested: bool) -> Record {
     let tail = ["starting", "block 6", "block 7", "panicked at 'no state'"]
         .map(str::to_owned)
@@ -261,6 +267,7 @@ pub fn exited(node: &str, requested: bool) -> Record {
     }
 }
 
+/// Returns a fault's change of state.
 pub fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
     let detail = match state {
         FaultState::Verified => "process 101 is gone and its RPC port is closed",
@@ -275,6 +282,7 @@ pub fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
     }
 }
 
+/// Returns a step's change of state.
 pub fn step(step: usize, state: StepState) -> Record {
     Record::Step { step, state }
 }
@@ -343,6 +351,7 @@ pub fn events() -> Vec<Event> {
     events
 }
 
+/// Returns the finding of a fork.
 pub fn fork() -> Finding {
     Finding {
         code: trialnet_model::codes::FindingCode::SafetyFork,
@@ -384,6 +393,7 @@ fn finding(
     }
 }
 
+/// Returns the report of the run if it passes.
 pub fn passed() -> Report {
     let ends = [1_100, 1_310, 10_200, 10_600, 11_000, 12_000];
     let plan = plan();
@@ -469,6 +479,7 @@ fn ended_at_step(at: usize, state: StepEnd, findings: Vec<Finding>) -> Report {
     report
 }
 
+/// Returns the report of the run if it ends with a [`fork`].
 pub fn violated() -> Report {
     let interrupted = finding(
         Verdict::Interrupted,
@@ -553,6 +564,7 @@ pub fn every_verdict() -> Vec<Report> {
     ]
 }
 
+/// Returns the report of a run in which a fault could not be reverted.
 pub fn revert_failed() -> Report {
     let mut broken = finding(
         Verdict::Infrastructure,

@@ -4,6 +4,7 @@
 //! advances a paused clock to the next timer whenever all tasks wait, so every timeout would fire before the I/O
 //! completes. Such a test also calls [`step_clock`] or [`freeze_clock`].
 
+mod capture;
 mod relay;
 pub mod sample;
 
@@ -17,6 +18,7 @@ use tokio::net::TcpSocket;
 use trialnet_model::Ms;
 use trialnet_model::definition::spec::NodeAddresses;
 
+pub use self::capture::{Captured, capture};
 pub use crate::relay::Relay;
 
 /// The timeout for waits that only a failing test reaches.

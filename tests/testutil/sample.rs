@@ -1,7 +1,8 @@
-//! Short constructors for the faults in tests.
+//! Short constructors for the faults and conditions in tests.
 
+use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic};
 use trialnet_model::{
-    Disruption, Fault, FaultDuration, Fill, Impairment, KubeNodeAction, LinkSet, Ms, NodeName, Outage, ProcessAction,
+    Bounds, Condition, Disruption, Fault, FaultDuration, Fill, Impairment, KubeNodeAction, LinkSet, Ms, NodeName, Outage, ProcessAction,
     Removal, Targets, VolumeCondition,
 };
 
@@ -101,3 +102,14 @@ pub fn fault(id: &str, disruption: Disruption, targets: Targets, duration: Fault
     }
     fault
 }
+
+    /// Returns the condition that the current value of `series` is within `bounds`.
+    #[must_use]
+    pub fn series_in(series: BuiltinSeries, bounds: Bounds) -> Condition {
+        Condition::Series(Box::new(SeriesCondition {
+            series: Series::Builtin(series),
+            statistic: Statistic::Last,
+            test: bounds.into(),
+        }))
+    }
+

@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     fn print(name: &str) -> String {
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         match explain(name, 80) {
             Ok(text) => ui.out(&text),
             Err(error) => drop(error.print(&ui)),

@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn renders_catalog_for_each_backend() {
         for (name, backend) in [("local", BackendKind::Local), ("kubernetes", BackendKind::Kubernetes)] {
-            let (ui, captured) = Ui::memory();
+            let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
             ui.out(&render(backend, None, 80));
             assert!(captured.out().lines().all(|line| line.chars().count() <= 80));
             insta::assert_snapshot!(name, captured.out());
@@ -235,7 +235,7 @@ mod tests {
             outages: few,
             api_outages: Ok("docker has the-plane".to_owned()),
         };
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         ui.out(&render(BackendKind::Kubernetes, Some(&cluster), 80));
         let text = captured.out();
         assert!(text.contains("in the cluster kind-small"), "{text}");

@@ -41,7 +41,7 @@ pub(crate) struct ImageArgs {
 /// Writes the image archive of the given binary, or else of the trialnet agent. `exe` is the running executable.
 pub(super) fn run(args: &ImageArgs, ui: &Ui, exe: &Path) -> Result<u8, CommandError> {
     let mut built = match &args.binary {
-        Some(binary) => image::from_binary_named(binary, args.binary_name.as_deref(), "")?,
+        Some(binary) => image::from_binary(binary, args.binary_name.as_deref(), "")?,
         None => {
             let arch = args.arch.clone().unwrap_or(Platform::assume(Provider::Existing).arch);
             image::from_agent(&image::find_agent(exe, &arch)?)?
@@ -142,7 +142,7 @@ mod tests {
             name: Some("here/shell:1".into()),
             output: dir.path().join("shell.tar"),
         };
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         run(&args, &ui, Path::new("/no/such")).unwrap();
         assert!(
             captured.out().contains("image = \"here/shell:1\""),
@@ -155,7 +155,7 @@ mod tests {
             output: dir.path().join("no/such/shell.tar"),
             ..args
         };
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         assert_eq!(
             run(&args, &ui, Path::new("/no/such")).unwrap_err().print(&ui),
             exit::INFRASTRUCTURE

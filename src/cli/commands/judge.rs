@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn invalid_run_directory_is_a_usage_error() {
         let temp = tempfile::tempdir().unwrap();
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let args = JudgeArgs {
             run_dir: temp.path().to_owned(),
             json: false,

@@ -98,7 +98,7 @@ mod tests {
         for (name, text) in files {
             std::fs::write(temp.path().join(name), text).unwrap();
         }
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let paths = vec![temp.path().to_owned()];
         run(&ListArgs { paths }, &ui).unwrap();
         insta::assert_snapshot!(captured.out().replace(&format!("{}/", temp.path().display()), ""));
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn empty_directory_selects_nothing() {
         let temp = tempfile::tempdir().unwrap();
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let paths = vec![temp.path().to_owned()];
         assert_eq!(
             run(&ListArgs { paths }, &ui).unwrap_err().print(&ui),

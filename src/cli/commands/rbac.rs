@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     fn printed(change: impl FnOnce(&mut RbacArgs)) -> String {
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let mut args = RbacArgs {
             namespace: None,
             name: "trialnet".into(),

@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn scripts_include_flags_for_every_shell() {
         for shell in clap_complete::Shell::value_variants() {
-            let (ui, captured) = Ui::memory();
+            let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
             completions(&CompletionsArgs { shell: *shell }, &ui).unwrap();
             assert!(captured.out().contains("fail-fast"), "{shell}");
         }

@@ -267,7 +267,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let file = temp.path().join("sized.toml");
         std::fs::write(&file, FILE).unwrap();
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let only = LoadArgs {
             cluster_file: ClusterFileArg::default(),
             params: ParamArgs::default(),
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn missing_path_is_a_usage_error() {
-        let (ui, captured) = Ui::memory();
+        let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let paths = [PathBuf::from("no/such.toml")];
         let none = LoadArgs::default().load(&paths, BackendKind::Local, None, &ui);
         assert_eq!(none.unwrap_err().print(&ui), exit::USAGE);

@@ -296,7 +296,7 @@ fn an_expectation_checks_the_nodes_that_no_fault_excuses() {
         plan.invariants.disabled.insert(Invariant::MaxLag);
         let kind = kind.map(|kind| plan.with_fault("f", kind, &[3], FaultDuration::UntilHealed));
         let slow = slow.then(|| plan.with_delay("slow", 10));
-        let lag = plan.with_expect(Condition::series_in(BuiltinSeries::Lag, at_most(3)), None, Window::Now);
+        let lag = plan.with_expect(sample::series_in(BuiltinSeries::Lag, at_most(3)), None, Window::Now);
         let mut sim = Sim::up(&plan);
         for step in kind.into_iter().chain(slow) {
             sim.inject(step);

@@ -305,7 +305,7 @@ fn the_finding_names_the_failing_node() {
     };
     let lag = || {
         (
-            Condition::series_in(BuiltinSeries::Lag, at_most(2)),
+            sample::series_in(BuiltinSeries::Lag, at_most(2)),
             Window::For(Ms(2000)),
         )
     };

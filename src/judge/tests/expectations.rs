@@ -164,7 +164,7 @@ fn a_for_window_needs_responses_throughout() {
             plan.with_expect(condition, Some(&nodes), Window::For(Ms(10_000)))
         } else {
             plan.with_expect(
-                Condition::series_in(BuiltinSeries::Lag, at_most(60)),
+                sample::series_in(BuiltinSeries::Lag, at_most(60)),
                 None,
                 Window::For(Ms(10_000)),
             )
@@ -253,13 +253,13 @@ fn progress_while_starved_is_inconclusive() {
 fn lag_peers_version_and_restarts() {
     let cases: [(Condition, Condition, &str); 4] = [
         (
-            Condition::series_in(BuiltinSeries::Lag, at_most(2)),
-            Condition::series_in(BuiltinSeries::Lag, at_least(2)),
+            sample::series_in(BuiltinSeries::Lag, at_most(2)),
+            sample::series_in(BuiltinSeries::Lag, at_least(2)),
             "expect/lag",
         ),
         (
-            Condition::series_in(BuiltinSeries::Peers, at_least(3)),
-            Condition::series_in(BuiltinSeries::Peers, at_least(4)),
+            sample::series_in(BuiltinSeries::Peers, at_least(3)),
+            sample::series_in(BuiltinSeries::Peers, at_least(4)),
             "expect/peers",
         ),
         (
@@ -430,7 +430,7 @@ fn nodes_under_a_declared_fault_are_left_out_by_default() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let lag = plan.with_expect(
-        Condition::series_in(BuiltinSeries::Lag, at_most(2)),
+        sample::series_in(BuiltinSeries::Lag, at_most(2)),
         None,
         Window::For(Ms(3000)),
     );
@@ -533,7 +533,7 @@ fn an_unobservable_recovery_does_not_fail() {
 fn a_stale_peer_count_is_not_evidence() {
     for (now, holds) in [(3, true), (1, false)] {
         let plan = plan_expecting(
-            Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+            sample::series_in(BuiltinSeries::Peers, at_least(3)),
             Some(&[0]),
             Window::Within(Ms(3000)),
         );

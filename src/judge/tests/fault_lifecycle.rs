@@ -336,7 +336,7 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
         let mut plan = plan(4);
         let fault = plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         let peers = plan.with_expect(
-            Condition::series_in(BuiltinSeries::Peers, at_least(1)),
+            sample::series_in(BuiltinSeries::Peers, at_least(1)),
             Some(&[0]),
             Window::Now,
         );

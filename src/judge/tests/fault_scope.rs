@@ -114,7 +114,7 @@ fn height_and_peers_have_to_be_reached_under_the_fault_too() {
 
     let mut sim = killed_for(
         2000,
-        Condition::series_in(BuiltinSeries::Peers, at_least(2)),
+        sample::series_in(BuiltinSeries::Peers, at_least(2)),
         Some(&[0]),
     );
     let peers = |sim: &mut Sim, count| {

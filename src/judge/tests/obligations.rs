@@ -382,7 +382,7 @@ fn a_forbidden_line_counts_during_the_shutdown() {
 fn a_value_from_before_the_step_satisfies_nothing() {
     let mut plan = plan(1);
     let step = plan.with_expect(
-        Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+        sample::series_in(BuiltinSeries::Peers, at_least(3)),
         None,
         Window::For(Ms(2000)),
     );

@@ -49,12 +49,12 @@ fn any_plan() -> Plan {
         Window::Within(Ms(500)),
     );
     plan.with_expect(
-        Condition::series_in(BuiltinSeries::Lag, at_most(3)),
+        sample::series_in(BuiltinSeries::Lag, at_most(3)),
         None,
         Window::Never,
     );
     plan.with_expect(
-        Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+        sample::series_in(BuiltinSeries::Peers, at_least(3)),
         None,
         Window::Now,
     );

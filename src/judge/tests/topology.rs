@@ -17,7 +17,7 @@ fn a_validator_behind_a_dead_sentry_may_lag_but_must_recover() {
     for recovers in [true, false] {
         let mut plan = with_sentry();
         let kill = plan.with_fault("f", sample::KILL, &[4], FaultDuration::UntilHealed);
-        let lag = Condition::series_in(
+        let lag = sample::series_in(
             BuiltinSeries::Lag,
             Bounds {
                 at_least: None,
@@ -77,7 +77,7 @@ fn a_seed_node_that_a_fault_disconnects_may_lag() {
     plan.network.discovery.seeds = [(4, 3)].into();
     let kill = plan.with_fault("f", sample::KILL, &[4], FaultDuration::UntilHealed);
     let lag = plan.with_expect(
-        Condition::series_in(BuiltinSeries::Lag, at_most(2)),
+        sample::series_in(BuiltinSeries::Lag, at_most(2)),
         None,
         Window::For(Ms(1000)),
     );

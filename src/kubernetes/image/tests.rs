@@ -101,18 +101,18 @@ fn a_static_agent_is_the_only_file_in_its_directory() {
 fn same_binary_gives_same_image() {
     let dir = tempfile::tempdir().unwrap();
     let exe = cc(dir.path(), "a/Some_Program--1.0", "int main() { return 7; }", &[]);
-    let first = from_binary(&exe).unwrap();
+    let first = from_binary(&exe, None, "").unwrap();
     let copy = dir.path().join("b").join(exe.file_name().unwrap());
     fs::create_dir(copy.parent().unwrap()).unwrap();
     fs::copy(&exe, &copy).unwrap();
-    let second = from_binary(&copy).unwrap();
+    let second = from_binary(&copy, None, "").unwrap();
     assert_eq!(first.tag, second.tag);
     assert_eq!(unpack(&first).1, unpack(&second).1);
     let (name, sum) = first.tag.rsplit_once(':').unwrap();
     assert_eq!(name, "trialnet.local/some_program-1.0");
     assert!(sum.len() == 16 && sum.chars().all(|c| c.is_ascii_hexdigit()), "{sum}");
     let other = cc(dir.path(), "c/Some_Program--1.0", "int main() { return 8; }", &[]);
-    assert_ne!(from_binary(&other).unwrap().tag, first.tag);
+    assert_ne!(from_binary(&other, None, "").unwrap().tag, first.tag);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn image_has_a_user_and_tmp_directory() {
     let dir = tempfile::tempdir().unwrap();
     // Without libc, because not every distribution installs a static one.
     let exe = cc(dir.path(), "program", "void _start() {}", &["-static", "-nostdlib"]);
-    let image = from_binary(&exe).unwrap();
+    let image = from_binary(&exe, None, "").unwrap();
     let (root, _) = unpack(&image);
     assert!(
         fs::read_to_string(root.path().join("etc/passwd"))
@@ -183,7 +183,7 @@ fn libraries_are_found_through_rpath_and_runpath() {
         let exe = build_with_libraries(dir.path(), tags, one);
         let ran = Command::new(&exe).status().unwrap();
         assert_eq!(ran.code(), Some(42), "{tags}: the host's loader finds the libraries");
-        let (root, _) = unpack(&from_binary(&exe).unwrap());
+        let (root, _) = unpack(&from_binary(&exe, None, "").unwrap());
         assert!(root.path().join("usr/local/bin/program").is_file());
         assert!(root.path().join("usr/local/lib/libone.so").is_file(), "{tags}");
         assert!(root.path().join("usr/local/lib/two/libtwo.so").is_file(), "{tags}");
@@ -202,7 +202,7 @@ fn runpath_does_not_apply_to_transitive_libraries() {
     let exe = build_with_libraries(dir.path(), "--enable-new-dtags", &[]);
     let ran = Command::new(&exe).output().unwrap();
     assert!(!ran.status.success(), "the host's loader does not find it either");
-    let error = from_binary(&exe).unwrap_err();
+    let error = from_binary(&exe, None, "").unwrap_err();
     assert_eq!(error.code().as_str(), "infra/image-binary");
     assert!(error.to_string().contains("libtwo.so"), "{error}");
 }
@@ -225,13 +225,13 @@ fn non_executables_are_rejected() {
         ),
         (library, "it is a library"),
     ] {
-        let error = from_binary(&path).unwrap_err();
+        let error = from_binary(&path, None, "").unwrap_err();
         assert_eq!(error.code().as_str(), "infra/image-binary", "{error}");
         assert!(error.to_string().contains(message), "{error}");
     }
     for missing in [dir.path().join("gone"), PathBuf::from("no-such-program-anywhere")] {
         assert_eq!(
-            from_binary(&missing).unwrap_err().code().as_str(),
+            from_binary(&missing, None, "").unwrap_err().code().as_str(),
             "infra/binary-not-found"
         );
     }
@@ -258,7 +258,7 @@ fn modified_binary_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let source = "const char padding[8192] = {1}; int main() { return 0; }";
     let exe = cc(dir.path(), "program", source, &[]);
-    let image = from_binary(&exe).unwrap();
+    let image = from_binary(&exe, None, "").unwrap();
     let mut bytes = fs::read(&exe).unwrap();
     bytes[5000] ^= 1;
     fs::write(&exe, &bytes).unwrap();

@@ -177,7 +177,7 @@ impl Images {
             let library_path = component.env.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
             let key = (path, library_path);
             if !self.built.contains_key(&key) {
-                (self.built).insert(key.clone(), image::from_binary_named(&key.0, None, &key.1)?);
+                (self.built).insert(key.clone(), image::from_binary(&key.0, None, &key.1)?);
             }
             let built = &self.built[&key];
             return chosen(&built.tag, &built.program, PullPolicy::Never);

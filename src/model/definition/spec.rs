@@ -229,7 +229,6 @@ pub struct JobOutput {
 }
 
 /// Serializes the contents of files as Base64, which is a third of the size of JSON's lists of numbers.
-#[doc(hidden)]
 pub mod base64_files {
     use std::collections::BTreeMap;
 
@@ -238,10 +237,12 @@ pub mod base64_files {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
 
+    /// Writes the files as a map from their paths.
     pub fn serialize<S: Serializer>(files: &BTreeMap<String, Vec<u8>>, to: S) -> Result<S::Ok, S::Error> {
         to.collect_map(files.iter().map(|(path, content)| (path, STANDARD.encode(content))))
     }
 
+    /// Reads what [`serialize`] has written.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, Vec<u8>>, D::Error> {
         let decode = |(path, text): (String, String)| Ok((path, STANDARD.decode(text).map_err(D::Error::custom)?));
         BTreeMap::<String, String>::deserialize(from)?

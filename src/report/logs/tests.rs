@@ -145,3 +145,18 @@ fn a_stall_from_the_start_lists_its_repeated_messages() {
         assert_eq!(messages.first().map(|message| message.reason), expected);
     }
 }
+
+/// Appends text to a log of a run directory, and indexes it at the Unix time `at`.
+pub(crate) fn append_at(run_dir: &Path, source: &str, at: i64, text: &str) -> std::io::Result<()> {
+    use std::io::Write as _;
+
+    let open = |path: std::path::PathBuf| fs_err::OpenOptions::new().create(true).append(true).open(path);
+    fs_err::create_dir_all(run_dir.join(crate::run_dir::LOGS))?;
+    let mut log = open(run_dir.join(crate::run_dir::LOGS).join(format!("{source}.log")))?;
+    log.write_all(text.as_bytes())?;
+    writeln!(
+        open(run_dir.join(times::FILE))?,
+        "{at}\t{source}.log\t{}",
+        log.metadata()?.len()
+    )
+}

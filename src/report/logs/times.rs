@@ -18,7 +18,7 @@ use crate::page::series::MAX_TIME;
 use crate::run_dir::LOGS;
 
 /// The name of the index in a run directory.
-const FILE: &str = "log-times.tsv";
+pub(super) const FILE: &str = "log-times.tsv";
 /// The interval at which the lengths of the log files are sampled.
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -210,20 +210,4 @@ impl LogIndex {
         }
         selected
     }
-}
-
-/// Appends text to a log of a run directory, and indexes it at the Unix time `at`.
-///
-/// # Errors
-/// On an I/O error.
-pub fn append_at(run_dir: &Path, source: &str, at: i64, text: &str) -> io::Result<()> {
-    let open = |path: PathBuf| fs_err::OpenOptions::new().create(true).append(true).open(path);
-    fs_err::create_dir_all(run_dir.join(LOGS))?;
-    let mut log = open(run_dir.join(LOGS).join(format!("{source}.log")))?;
-    log.write_all(text.as_bytes())?;
-    writeln!(
-        open(run_dir.join(FILE))?,
-        "{at}\t{source}.log\t{}",
-        log.metadata()?.len()
-    )
 }

@@ -113,7 +113,7 @@ mod tests {
                 printed.lock().unwrap().push(line.trim().to_owned());
                 Ok(())
             }),
-            ..Ui::memory().0
+            ..trialnet_testutil::capture(Ui::with_streams).0
         };
         let (long, mut known) = (Progress::start("reading export.json", 100 << 20), Vec::new());
         for _ in 0..60 {

@@ -38,7 +38,9 @@ use self::versions::{
     add_default_version, add_version, check_combined_config, check_config, check_version, require_config_defaults,
     validate_config_overrides, validate_versions,
 };
-use super::chain::{CheckedChain, check_definition, check_templates, check_validator_id, validate_block_time};
+use super::chain::programs::check_templates;
+use super::chain::requests::{check_definition, check_validator_id};
+use super::chain::{CheckedChain, validate_block_time};
 use super::component::{require_executable, validate_executable};
 use super::needs::{check_configuration_keys, require_of_network};
 use super::phase_results::{CheckedNetwork, Networks};

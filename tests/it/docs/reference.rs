@@ -11,7 +11,7 @@ fn assert_current(page: &str, title: &str, body: &str) {
     let path = super::root().join("docs/reference").join(page);
     let is_current = || std::fs::read_to_string(&path).is_ok_and(|old| old == text);
     // Other tests read the page at the same time, so it is not rewritten needlessly.
-    if env::bless() && !is_current() {
+    if crate::support::is_blessing() && !is_current() {
         std::fs::write(&path, &text).unwrap();
     }
     assert!(

@@ -10,8 +10,8 @@ use trialnet_model::plan::sent::SentStep;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::{Finding, StepEnd, Verdict};
 use trialnet_model::*;
-use trialnet_testutil::sample;
 use trialnet_testkit::{Memory, NodeDefect, Tamper};
+use trialnet_testutil::sample;
 
 use super::{EndedRun, FULL_LIFECYCLE, expect, fault, plan, progress, run_with_driver, two_against_two};
 

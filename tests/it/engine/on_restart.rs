@@ -73,7 +73,7 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
     assert_eq!(targets, &["validator-1"]);
     assert!(observed.contains("pod"), "{observed}");
     let behind = Action::Expect(Expect {
-        condition: Condition::series_in(
+        condition: sample::series_in(
             BuiltinSeries::Lag,
             Bounds {
                 at_least: Some(5),

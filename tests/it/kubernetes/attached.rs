@@ -30,7 +30,7 @@ pub(super) struct ExternalNetwork {
 
 impl ExternalNetwork {
     pub(super) async fn up(api: &Api) -> Self {
-        let built = image::from_binary(&require_binary(BINARY)).unwrap();
+        let built = image::from_binary(&require_binary(BINARY), None, "").unwrap();
         image::load(&test_cluster(), std::slice::from_ref(&built))
             .await
             .unwrap();

@@ -244,7 +244,7 @@ struct CrashLoop {
 
 impl CrashLoop {
     async fn create(api: &Api) -> Self {
-        let built = image::from_binary(Path::new("/bin/ls")).unwrap();
+        let built = image::from_binary(Path::new("/bin/ls"), None, "").unwrap();
         image::load(&test_cluster(), std::slice::from_ref(&built))
             .await
             .unwrap();

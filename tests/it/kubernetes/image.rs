@@ -146,8 +146,8 @@ async fn images_built_from_binaries_run_in_pods() {
     let begin = Instant::now();
     let own = image::from_agent(Path::new(env!("CARGO_BIN_EXE_trialnet"))).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let linked = image::from_binary(&compile_unique_binary(dir.path(), "linked", &[])).unwrap();
-    let single = image::from_binary(&compile_unique_binary(dir.path(), "single", &["-static"])).unwrap();
+    let linked = image::from_binary(&compile_unique_binary(dir.path(), "linked", &[]), None, "").unwrap();
+    let single = image::from_binary(&compile_unique_binary(dir.path(), "single", &["-static"]), None, "").unwrap();
     let build_time = begin.elapsed();
     let all = [own.clone(), linked.clone(), single.clone()];
     image::load(&cluster, &all).await.unwrap();
@@ -181,7 +181,7 @@ async fn images_built_from_binaries_run_in_pods() {
 #[ignore = "needs a cluster and chain binaries"]
 async fn a_chain_binary_from_the_host_runs_in_a_pod() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
-    let built = image::from_binary(&require_binary("cometbft-0.38.17")).unwrap();
+    let built = image::from_binary(&require_binary("cometbft-0.38.17"), None, "").unwrap();
     image::load(&cluster, std::slice::from_ref(&built)).await.unwrap();
     let ns = TestNamespace::new(&client, "chain").await;
     let (code, stdout) = ns.run("chain", &built, &to_strings(&[&built.program, "version"])).await;
@@ -221,14 +221,14 @@ fn import(node: &str, built: &BuiltImage) -> std::process::Child {
 async fn concurrent_loads_of_the_same_image_succeed() {
     let (client, cluster) = (cluster().await.client().clone(), test_cluster());
     let dir = tempfile::tempdir().unwrap();
-    let built = image::from_binary(&compile_unique_binary(dir.path(), "twice", &["-static"])).unwrap();
+    let built = image::from_binary(&compile_unique_binary(dir.path(), "twice", &["-static"]), None, "").unwrap();
     let images = [built.clone()];
     try_join_all((0..4).map(|_| image::load(&cluster, &images)))
         .await
         .unwrap();
     if cluster.provider == Provider::Kind {
         // Bypass the lock, as trialnet processes of different users would.
-        let other = image::from_binary(&compile_unique_binary(dir.path(), "unlocked", &["-static"])).unwrap();
+        let other = image::from_binary(&compile_unique_binary(dir.path(), "unlocked", &["-static"]), None, "").unwrap();
         let node = format!("{}-control-plane", cluster.name);
         let imports: Vec<_> = (0..4).map(|_| import(&node, &other)).collect();
         for import in imports {

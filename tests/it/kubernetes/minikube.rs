@@ -90,7 +90,7 @@ async fn a_drain_is_rejected_before_anything_starts() {
 async fn an_image_that_one_node_lacks_is_loaded_again() {
     let (_, worker) = minikube().await;
     let cluster = test_cluster();
-    let images = [image::from_binary(&require_binary("true")).unwrap()];
+    let images = [image::from_binary(&require_binary("true"), None, "").unwrap()];
     let crictl = |verb: &str| {
         let mut command = tool("minikube");
         command.args(["ssh", "--profile", &cluster.name, "--node", &worker, "--"]);

@@ -113,7 +113,7 @@ fn a_stored_type_changes_only_with_the_format() {
     let path = repository().join(format!("fixtures/stored/shapes-{STORED_FORMAT}.txt"));
     let current = describe_shapes();
     // An existing file is never replaced, so that blessing all generated files cannot hide a change.
-    if !path.exists() && env::var("TRIALNET_BLESS").is_some() {
+    if !path.exists() && crate::support::is_blessing() {
         fs::write(&path, &current).unwrap();
     }
     let frozen = fs::read_to_string(&path).expect("run this test with TRIALNET_BLESS=1 to freeze a new format");

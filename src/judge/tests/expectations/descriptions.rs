@@ -22,7 +22,7 @@ fn a_step_states_its_condition_and_the_values_of_its_nodes() {
             "quorum height is 2; ",
         ),
         (
-            Condition::series_in(BuiltinSeries::Lag, at_most(2)),
+            sample::series_in(BuiltinSeries::Lag, at_most(2)),
             Some(&[1]),
             "lag at most 2",
             "validator-1: no value yet",

@@ -69,7 +69,7 @@ fn the_teardown_waits_for_one_more_reading_of_a_forbidden_value() {
     for (plan, waits) in [
         (
             plan_expecting(
-                Condition::series_in(BuiltinSeries::Lag, at_least(9)),
+                sample::series_in(BuiltinSeries::Lag, at_least(9)),
                 None,
                 Window::Never,
             ),

@@ -89,7 +89,7 @@ fn a_peer_count_is_out_of_date_after_a_failed_request() {
     };
     for (fails, expected) in [(false, "met"), (true, "pending")] {
         let mut sim = begin_step(&plan_expecting(
-            Condition::series_in(BuiltinSeries::Peers, at_least(3)),
+            sample::series_in(BuiltinSeries::Peers, at_least(3)),
             Some(&[0, 1]),
             WITHIN_A_SECOND,
         ));

@@ -7,7 +7,7 @@ use super::*;
 use crate::mock::FakeProgram;
 
 fn test_image() -> BuiltImage {
-    crate::image::from_binary(Path::new("true")).unwrap()
+    crate::image::from_binary(Path::new("true"), None, "").unwrap()
 }
 
 /// Returns a fake engine with these `containers`, whose names end with their roles. It runs `cases` first. Like

@@ -410,7 +410,7 @@ fn tx_and_minimum_lag_expectations_need_progress() {
     halted()
         .expect(Condition::Tx { of: "tx".into() }, Window::Within(secs(5)))
         .assert_codes(&[(2, code::CONTRADICTION)]);
-    let lag = |at_least, at_most| Condition::series_in(BuiltinSeries::Lag, Bounds { at_least, at_most });
+    let lag = |at_least, at_most| sample::series_in(BuiltinSeries::Lag, Bounds { at_least, at_most });
     halted()
         .expect(lag(Some(3), None), Window::Within(secs(5)))
         .assert_codes(&[(2, code::UNDETERMINED)]);

@@ -426,7 +426,7 @@ fn large_plans_are_analyzed() {
 
 #[test]
 fn expectation_needs_an_eligible_node() {
-    let behind = Condition::series_in(
+    let behind = sample::series_in(
         BuiltinSeries::Lag,
         Bounds {
             at_least: None,

@@ -84,7 +84,7 @@ fn add_step(draft: PlanBuilder, faults: &mut Vec<String>, op: &Op) -> PlanBuilde
         Op::Start(nodes) => draft.start(&list(nodes)),
         Op::Wait(secs) => draft.wait(*secs),
         Op::Peers(secs) => draft.expect(
-            Condition::series_in(BuiltinSeries::Peers, Bounds::default()),
+            sample::series_in(BuiltinSeries::Peers, Bounds::default()),
             Window::Within(Ms::secs(*secs)),
         ),
         Op::Progress(blocks, secs) => draft.progress(*blocks, *secs),

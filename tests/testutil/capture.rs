@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::{Stream, Ui};
+type Stream = Arc<dyn Fn(&str) -> std::io::Result<()> + Send + Sync>;
 
 /// The output of an in-memory printer, without colors.
 #[derive(Default)]
@@ -11,22 +11,11 @@ pub struct Captured {
     err: Arc<Mutex<String>>,
 }
 
-impl Ui {
-    /// Creates an in-memory printer, which has 80 columns and no live status.
-    #[must_use]
-    pub fn memory() -> (Self, Captured) {
-        let captured = Captured::default();
-        let (out, err) = (append_to(&captured.out), append_to(&captured.err));
-        let ui = Self {
-            out,
-            err,
-            bars: None,
-            width: 80,
-            is_interpreted: true,
-            history: Arc::default(),
-        };
-        (ui, captured)
-    }
+/// Creates a printer with 80 columns that writes to memory. `create` is `Ui::with_streams`: the tests of its crate have
+/// their own build of that type.
+pub fn capture<T>(create: fn(Stream, Stream, usize) -> T) -> (T, Captured) {
+    let captured = Captured::default();
+    (create(append_to(&captured.out), append_to(&captured.err), 80), captured)
 }
 
 fn append_to(text: &Arc<Mutex<String>>) -> Stream {
