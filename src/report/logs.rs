@@ -17,8 +17,8 @@ use itertools::Itertools as _;
 
 pub(crate) use self::format::Level;
 use self::times::Chunk;
-pub(crate) use self::times::TimesWriter;
 pub use self::times::LogIndex;
+pub(crate) use self::times::TimesWriter;
 use crate::text::strip_controls;
 
 /// The most bytes of logs that a report reads: about 250,000 lines.

@@ -2,8 +2,8 @@
 
 use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic};
 use trialnet_model::{
-    Bounds, Condition, Disruption, Fault, FaultDuration, Fill, Impairment, KubeNodeAction, LinkSet, Ms, NodeName, Outage, ProcessAction,
-    Removal, Targets, VolumeCondition,
+    Bounds, Condition, Disruption, Fault, FaultDuration, Fill, Impairment, KubeNodeAction, LinkSet, Ms, NodeName,
+    Outage, ProcessAction, Removal, Targets, VolumeCondition,
 };
 
 /// The primitive of `kill`.
@@ -103,13 +103,12 @@ pub fn fault(id: &str, disruption: Disruption, targets: Targets, duration: Fault
     fault
 }
 
-    /// Returns the condition that the current value of `series` is within `bounds`.
-    #[must_use]
-    pub fn series_in(series: BuiltinSeries, bounds: Bounds) -> Condition {
-        Condition::Series(Box::new(SeriesCondition {
-            series: Series::Builtin(series),
-            statistic: Statistic::Last,
-            test: bounds.into(),
-        }))
-    }
-
+/// Returns the condition that the current value of `series` is within `bounds`.
+#[must_use]
+pub fn series_in(series: BuiltinSeries, bounds: Bounds) -> Condition {
+    Condition::Series(Box::new(SeriesCondition {
+        series: Series::Builtin(series),
+        statistic: Statistic::Last,
+        test: bounds.into(),
+    }))
+}

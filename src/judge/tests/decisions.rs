@@ -303,12 +303,7 @@ fn the_finding_names_the_failing_node() {
         }
         plan
     };
-    let lag = || {
-        (
-            sample::series_in(BuiltinSeries::Lag, at_most(2)),
-            Window::For(Ms(2000)),
-        )
-    };
+    let lag = || (sample::series_in(BuiltinSeries::Lag, at_most(2)), Window::For(Ms(2000)));
     let falls_behind = |sim: &mut Sim| {
         sim.inject(1);
         sim.mode[3] = Mode::Stalled;

@@ -112,11 +112,7 @@ fn height_and_peers_have_to_be_reached_under_the_fault_too() {
     let report = run_fragile(&mut sim, 2000);
     assert_only_finding(&report, "evidence/fault-ended", Class::Inconclusive, None);
 
-    let mut sim = killed_for(
-        2000,
-        sample::series_in(BuiltinSeries::Peers, at_least(2)),
-        Some(&[0]),
-    );
+    let mut sim = killed_for(2000, sample::series_in(BuiltinSeries::Peers, at_least(2)), Some(&[0]));
     let peers = |sim: &mut Sim, count| {
         let (node, sent) = ("validator-0".to_owned(), Ms(sim.at));
         let names = Vec::new();

@@ -48,16 +48,8 @@ fn any_plan() -> Plan {
         None,
         Window::Within(Ms(500)),
     );
-    plan.with_expect(
-        sample::series_in(BuiltinSeries::Lag, at_most(3)),
-        None,
-        Window::Never,
-    );
-    plan.with_expect(
-        sample::series_in(BuiltinSeries::Peers, at_least(3)),
-        None,
-        Window::Now,
-    );
+    plan.with_expect(sample::series_in(BuiltinSeries::Lag, at_most(3)), None, Window::Never);
+    plan.with_expect(sample::series_in(BuiltinSeries::Peers, at_least(3)), None, Window::Now);
     plan
 }
 

@@ -50,8 +50,9 @@ fn quote(argument: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_samples::run as sample;
+
     use super::*;
-    use crate::sample;
 
     #[test]
     fn reproduce_command_selects_the_same_run() {

@@ -266,8 +266,9 @@ fn describe_tx(run: &RunState, id: &str, event: &TxEvent) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_samples::run as sample;
+
     use super::*;
-    use crate::sample;
 
     #[test]
     fn key_move_is_not_shown_as_upgrade() {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use clap::CommandFactory as _;
-use trialnet_model::{codes, env};
+use trialnet_model::codes;
 
 /// Compares a page with `body`, or rewrites it if `TRIALNET_BLESS=1`.
 fn assert_current(page: &str, title: &str, body: &str) {

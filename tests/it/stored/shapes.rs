@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use fs_err as fs;
 use itertools::Itertools as _;
 use regex::Regex;
+use trialnet_model::STORED_FORMAT;
 use trialnet_model::codes::{self, FindingCode};
-use trialnet_model::{STORED_FORMAT, env};
 
 /// The directories that declare the stored types.
 const SOURCES: [&str; 2] = ["src/model", "src/state"];

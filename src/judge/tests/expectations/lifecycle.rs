@@ -68,11 +68,7 @@ fn a_fault_that_fails_later_does_not_invalidate_a_result() {
 fn the_teardown_waits_for_one_more_reading_of_a_forbidden_value() {
     for (plan, waits) in [
         (
-            plan_expecting(
-                sample::series_in(BuiltinSeries::Lag, at_least(9)),
-                None,
-                Window::Never,
-            ),
+            plan_expecting(sample::series_in(BuiltinSeries::Lag, at_least(9)), None, Window::Never),
             true,
         ),
         (plan_expecting(logs("panic"), None, Window::Never), false),
