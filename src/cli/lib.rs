@@ -4,12 +4,11 @@ mod backend;
 pub mod commands;
 mod detached;
 mod error;
-mod explore;
 mod installed;
 mod libtest;
 pub mod process;
 pub mod run;
-mod shrink;
+mod search;
 
 pub use detached::{UpError, up};
 pub use libtest::libtest_main;

@@ -72,10 +72,8 @@ fn test_name(file: &Path, backend: BackendKind) -> String {
 fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     let path = test_name(file, backend);
     let cluster_file = env::var(env::CLUSTER_FILE).map(PathBuf::from);
-    let configure = |runs| run::apply_host_settings(file, runs, cluster_file.as_deref(), &run::options(backend, seed));
-    let loaded = trialnet_scenario::load_all(file, &run::options(backend, seed));
-    let is_valid_alone = loaded.is_ok();
-    let diagnostics = match loaded.and_then(configure) {
+    let inputs = run::host_inputs(cluster_file);
+    let diagnostics = match trialnet_scenario::load_file_with(file, &inputs, &run::options(backend, seed)) {
         Ok(runs) => {
             let trial = |run: LoadedScenario| {
                 let name = match run.plan.has_matrix() {
@@ -92,6 +90,8 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
         }
         Err(diagnostics) => printable(&diagnostics.render(trialnet_scenario::RenderStyle::PLAIN)),
     };
+    // A problem of the cluster file is no reason to ignore the test.
+    let is_valid_alone = inputs.cluster_file.is_some() && run::load_all(file, backend, seed).is_ok();
     let mut others = BackendKind::selectable().filter(|other| !is_valid_alone && *other != backend);
     let valid_on = others.find(|other| run::load_all(file, *other, seed).is_ok());
     let kind = valid_on.map(|other| format!("needs {}", other.as_str()));

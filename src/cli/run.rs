@@ -22,11 +22,11 @@ use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Class, Finding, Report};
 use trialnet_model::{BackendKind, KeySecret, Ms, Plan, ScenarioPlan, env};
 use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
-use trialnet_scenario::{Diagnostics, LoadedScenario};
+use trialnet_scenario::{Diagnostics, Inputs, LoadedScenario};
 use trialnet_state::Manifest;
 
 use crate::backend::create_deployer;
-use crate::installed::use_installed_versions;
+use crate::installed::find_installed_version;
 
 /// Options for running a scenario.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,9 +90,7 @@ pub struct RunOutcome {
 /// # Errors
 /// All problems in the file. A `[matrix]` with several runs is an error; use [`load_all`] for such files.
 pub fn load(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<LoadedScenario, Diagnostics> {
-    let options = options(backend, seed);
-    let run = trialnet_scenario::load(file, &options)?;
-    Ok(apply_host_settings(file, vec![run], None, &options)?.swap_remove(0))
+    trialnet_scenario::single_run(&file.display().to_string(), load_all(file, backend, seed)?)
 }
 
 /// Loads and validates a scenario file, and returns its run or each run of its `[matrix]`.
@@ -100,24 +98,16 @@ pub fn load(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<Load
 /// # Errors
 /// All problems in any of the runs.
 pub fn load_all(file: &Path, backend: BackendKind, seed: Option<u64>) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    let options = options(backend, seed);
-    apply_host_settings(file, trialnet_scenario::load_all(file, &options)?, None, &options)
+    trialnet_scenario::load_file_with(file, &host_inputs(None), &options(backend, seed))
 }
 
-/// Validates the `runs` of the scenario `file` again with a cluster file, if there is one, and with the versions that
-/// are installed.
-pub(crate) fn apply_host_settings(
-    file: &Path,
-    runs: Vec<LoadedScenario>,
-    cluster_file: Option<&Path>,
-    options: &trialnet_scenario::Options,
-) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    let name = file.display().to_string();
-    let runs = match cluster_file {
-        Some(settings) => trialnet_scenario::with_cluster_file(&name, &runs, settings, options)?,
-        None => runs,
-    };
-    use_installed_versions(&name, runs, options)
+/// Returns the inputs that give a scenario a cluster file, if there is one, and the versions that are installed.
+pub(crate) fn host_inputs(cluster_file: Option<PathBuf>) -> Inputs {
+    Inputs {
+        cluster_file,
+        find_version: Some(find_installed_version),
+        ..Inputs::default()
+    }
 }
 
 /// Downloads the binaries that `plans` run, for a command that needs them before any run has started. Returns `None` if

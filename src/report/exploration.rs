@@ -143,7 +143,7 @@ impl Results {
                 // This candidate may fail more reliably.
                 (group.example, group.rate) = (failure.clone(), None);
             }
-            if group.rate.is_none() && failure.candidate.parts().len() < group.example.candidate.parts().len() {
+            if group.rate.is_none() && failure.candidate.count_parts() < group.example.candidate.count_parts() {
                 group.example = failure.clone();
             }
             if !failure.blames_chain {

@@ -12,9 +12,9 @@ use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkMo
 use trialnet_model::random::SeededRng;
 use trialnet_model::{Capability, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
 
-use crate::fault_draft::FaultDraft;
 use crate::fault_type::FaultType;
 use crate::raw::write_duration;
+use crate::step::{FaultDraft, FaultSpec};
 
 /// The kinds of a schedule without `kinds`. They need no privileges.
 pub(crate) const DEFAULT_KINDS: [&str; 7] = ["kill", "pause", "stop", "restart", "isolate", "partition", "delay"];
@@ -123,7 +123,7 @@ impl Drawn {
             _ => {}
         }
         if !kind.transient && !kubelet_restarts {
-            draft = draft.with("for", write_duration(duration));
+            draft.duration = Some(duration);
         }
         Self {
             draft,
@@ -131,20 +131,19 @@ impl Drawn {
         }
     }
 
-    /// Returns the TOML of the fault that affects `nodes`.
-    pub(super) fn to_toml(&self, plan: &Plan, nodes: &BTreeSet<usize>) -> String {
+    /// Returns the fault that affects `nodes`.
+    pub(super) fn aim(&self, plan: &Plan, nodes: &BTreeSet<usize>) -> FaultSpec {
         // Each twin is on the other side than its validator.
         let twins = plan
             .double_signers()
             .filter(|(_, validator)| self.draft.has_sides() && !nodes.contains(validator));
         let nodes: BTreeSet<usize> = twins.map(|(twin, _)| twin).chain(nodes.iter().copied()).collect();
         let others = &(0..plan.network.nodes.len()).collect::<BTreeSet<_>>() - &nodes;
-        let [to, from] = if self.outbound {
-            [others, nodes]
+        if self.outbound {
+            self.draft.aim(&plan.node_names(&others), &plan.node_names(&nodes))
         } else {
-            [nodes, others]
-        };
-        self.draft.to_toml(&plan.node_names(&to), &plan.node_names(&from))
+            self.draft.aim(&plan.node_names(&nodes), &plan.node_names(&others))
+        }
     }
 }
 
@@ -164,12 +163,12 @@ pub(super) struct Generated {
     pub(super) unused_kinds: Vec<&'static str>,
 }
 
-/// Generates a chaos schedule from the plan's seed. `validate` gets the ID and the TOML of a fault, and returns the
+/// Generates a chaos schedule from the plan's seed. `validate` gets the ID and the keys of a fault, and returns the
 /// fault if it is valid.
 pub(super) fn generate_schedule(
     plan: &Plan,
     params: &ScheduleParams,
-    validate: impl Fn(&str, &str) -> Option<Fault>,
+    validate: impl Fn(&str, FaultSpec) -> Option<Fault>,
 ) -> Generated {
     let generate = |allows_several_targets| {
         let generator = Generator {
@@ -202,7 +201,7 @@ pub(super) fn generate_schedule(
 struct Generator<'a> {
     plan: &'a Plan,
     params: &'a ScheduleParams,
-    validate: &'a dyn Fn(&str, &str) -> Option<Fault>,
+    validate: &'a dyn Fn(&str, FaultSpec) -> Option<Fault>,
     allows_several_targets: bool,
     net: NetworkModel,
     rng: SeededRng,
@@ -279,7 +278,7 @@ impl Generator<'_> {
                     break;
                 }
                 let more = &targets | &[*node].into();
-                let Some(fault) = (self.validate)(&id, &drawn.to_toml(plan, &more)) else {
+                let Some(fault) = (self.validate)(&id, drawn.aim(plan, &more)) else {
                     continue;
                 };
                 let nodes = reserved_nodes(plan, &fault, &more);

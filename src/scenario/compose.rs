@@ -3,6 +3,9 @@
 //! Values keep their spans, so diagnostics point into the file that has the problem.
 
 pub(crate) mod bases;
+pub(crate) mod edit;
+pub(crate) mod installed;
+pub(crate) mod listing;
 pub(crate) mod merge;
 mod outcome;
 pub(crate) mod params;
@@ -19,26 +22,45 @@ use self::params::Assignments;
 use trialnet_chain::ChainSet;
 
 use crate::diag::Problem;
+use crate::paths::make_paths_absolute;
 use crate::raw::{self, Case};
 use crate::source::Source;
 use crate::validate::values::{MAX_SCENARIO_NAME, suggest_name};
 
-/// Parses a scenario and its base files, and gives the parameters their values from `assignments` and the environment.
-/// Returns `None` after an error.
+/// How the relative paths in a scenario and its base files are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Paths {
+    AsWritten,
+    /// Each starts at the directory of the file that contains it.
+    Absolute,
+}
+
+/// Parses the first file of `source` and its base files, and gives the parameters their values from `assignments` and
+/// the environment. Returns `None` after an error.
 pub(crate) fn read_document<'a>(
-    name: &str,
     source: &'a Source,
     assignments: &Assignments,
-    paths: bases::Paths,
+    paths: Paths,
     out: &mut Vec<Problem>,
 ) -> Option<DeTable<'a>> {
-    let mut root = bases::read_scenario(name, source, paths, out)?;
+    let mut root = bases::read_scenario(source, out)?;
     if !root.contains_key("name") {
-        let default = DeValue::String(default_name(Path::new(name)).into());
+        let default = DeValue::String(default_name(Path::new(source.name())).into());
         root.insert(Spanned::new(0..0, "name".into()), Spanned::new(0..0, default));
     }
+    // This comes first, because `assign` loses the spans that tell which file has set a parameter's default.
+    if paths == Paths::Absolute {
+        make_paths_absolute(&mut root, source);
+    }
     params::assign(&mut root, assignments, out);
-    out.is_empty().then_some(root)
+    if !out.is_empty() {
+        return None;
+    }
+    // An assigned list may have further paths.
+    if paths == Paths::Absolute {
+        make_paths_absolute(&mut root, source);
+    }
+    Some(root)
 }
 
 /// Returns the name of a scenario that sets none: that of its file, without the characters that a name cannot have.

@@ -288,7 +288,7 @@ pub(super) fn describe_lookalike(line: &str) -> Option<String> {
 }
 
 /// Returns help text that suggests the closest known word, if there is one, and lists the known words.
-pub(super) fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+pub fn did_you_mean<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     let known: Vec<&str> = known.into_iter().collect();
     let list = if known.is_empty() {
         "there are no valid values here".to_owned()

@@ -1,33 +1,50 @@
-//! Edits the text of a scenario, for sessions, `explore`, `shrink` and the choice of installed versions.
+//! Derives a scenario from a loaded one, for sessions, `explore` and `shrink`.
 //!
-//! An edit keeps the comments and the order of the keys, which is also the order of networks and groups. The text of a
-//! loaded scenario has no base files and no relative paths (see `standalone`), so the result is valid in any
-//! directory.
+//! A [`Document`] can be compiled without being written: its changes are applied to the parsed original. Its text keeps
+//! the comments and the order of the keys, which is also the order of networks and groups. The text of a loaded
+//! scenario has no base files and no relative paths (see `standalone`), so the result is valid in any directory.
 
 pub(crate) mod standalone;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
+use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 
+use serde::de::IntoDeserializer as _;
+use serde::{Deserialize as _, Serialize as _};
+use toml::de::DeTable;
 pub use toml_edit::TomlError as ParseError;
-use toml_edit::{DocumentMut, InlineTable, Item, Table};
+use toml_edit::ser::ValueSerializer;
+use toml_edit::{DocumentMut, InlineTable, Item, Table, Value};
 use trialnet_chain::ChainSet;
-use trialnet_model::Plan;
 use trialnet_model::verdict::Class;
+use trialnet_model::{Plan, ScenarioPlan};
 
-/// The line with which each step begins.
-pub(crate) const STEP_HEADER: &str = "[[steps]]\n";
+use crate::compile::{Compiled, LoadedScenario, compile};
+use crate::compose::edit::{self, Edit, to_owned_path};
+use crate::compose::params::Assignments;
+use crate::compose::{Paths, read_document};
+use crate::diag::Diagnostics;
+use crate::options::Options;
+use crate::source::Source;
+use crate::step::{ChaosSpec, StepSpec};
 
-/// The text of a scenario that is being edited. A `path` lists the TOML keys that lead from the top level to a value.
+/// A scenario with one run that is being edited. A `path` lists the TOML keys that lead from the top level to a value.
 #[derive(Clone, Debug, Default)]
 pub struct Document {
+    /// The text before the edits.
+    original: Arc<str>,
+    /// The edits so far, for compiling.
+    edits: Vec<Edit>,
+    /// The text after the edits, for reading and writing.
     tables: DocumentMut,
     /// A seed that is too large for `tables`, whose integers are signed.
     large_seed: Option<u64>,
-    /// The keys of each step that has been added, as TOML.
-    added_steps: Vec<String>,
+    /// The steps that follow those of `tables`. None has a table with a header.
+    added_steps: Vec<Table>,
 }
 
 impl Document {
@@ -43,24 +60,86 @@ impl Document {
         lines.collect::<String>().parse()
     }
 
+    /// Validates the scenario and returns its plan. `name` is the file name shown in diagnostics.
+    ///
+    /// # Errors
+    /// All problems in the scenario.
+    pub fn to_plan(&self, name: &str, options: &Options) -> Result<ScenarioPlan, Diagnostics> {
+        let source = self.source(name);
+        let mut compiled = self.compile(self.read(&source)?, &source, options)?;
+        Ok(compiled.plans.swap_remove(0))
+    }
+
+    /// Like [`Self::to_plan`], but also writes the text.
+    ///
+    /// # Errors
+    /// All problems in the scenario.
+    pub fn load(&self, name: &str, options: &Options) -> Result<LoadedScenario, Diagnostics> {
+        let source = self.source(name);
+        let compiled = self.compile(self.read(&source)?, &source, options)?;
+        Ok(compiled.into_runs(&self.to_string()).swap_remove(0))
+    }
+
+    /// Returns the files that are read when the scenario is validated, such as its chain definition.
+    #[must_use]
+    pub fn included_files(&self, options: &Options) -> Vec<PathBuf> {
+        let source = self.source("the scenario");
+        if let Ok(root) = self.read(&source) {
+            // An incomplete scenario includes its files too.
+            drop(self.compile(root, &source, options));
+        }
+        source.included_paths()
+    }
+
+    /// Returns the original text as the file `name`.
+    pub(crate) fn source(&self, name: &str) -> Source {
+        Source::new(name, &self.original)
+    }
+
+    /// Parses `source`, which comes from [`Self::source`], and applies the edits.
+    pub(crate) fn read<'a>(&self, source: &'a Source) -> Result<DeTable<'a>, Diagnostics> {
+        let mut problems = Vec::new();
+        let Some(mut root) = read_document(source, &Assignments::new(), Paths::AsWritten, &mut problems) else {
+            return Err(source.diagnose(problems));
+        };
+        edit::apply(&mut root, &self.edits, &self.added_steps, source, source.name());
+        Ok(root)
+    }
+
+    /// Validates `root`, which comes from [`Self::read`].
+    pub(crate) fn compile<'a>(
+        &self,
+        root: DeTable<'a>,
+        source: &'a Source,
+        options: &Options,
+    ) -> Result<Compiled, Diagnostics> {
+        let mut options = *options;
+        options.seed = options.seed.or(self.large_seed);
+        compile(root, source, &options)
+    }
+
     /// Returns the value at `path`. Any part of the path may also be written as one quoted key, such as `"a.b"`.
     #[must_use]
     pub fn get(&self, path: &[&str]) -> Option<toml::Value> {
         let item = find(self.tables.as_item(), &path.join("."))?;
         let value = item.clone().into_value().ok()?;
-        value.decorated("", "").to_string().parse().ok()
+        toml::Value::deserialize(value.into_deserializer()).ok()
     }
 
     /// Sets the value at `path`, and creates the tables that lead to it. Each table in a list gets its own line.
     pub fn set(&mut self, path: &[&str], value: impl Into<toml::Value>) {
-        let text = match value.into() {
-            toml::Value::Array(list) if list.iter().any(toml::Value::is_table) => {
-                let lines: Vec<_> = list.iter().map(toml::Value::to_string).collect();
-                format!("[\n    {},\n]", lines.join(",\n    "))
+        let value = value.into().serialize(ValueSerializer::new());
+        let mut value = value.expect("both libraries have the same kinds of value");
+        if let Value::Array(list) = &mut value
+            && list.iter().any(Value::is_inline_table)
+        {
+            for element in list.iter_mut() {
+                element.decor_mut().set_prefix("\n    ");
             }
-            value => value.to_string(),
-        };
-        self.insert(path, text.parse().expect("the text is a TOML value"));
+            list.set_trailing_comma(true);
+            list.set_trailing("\n");
+        }
+        self.insert(path, Item::Value(value));
     }
 
     /// Like [`Self::set`], but keeps an existing value.
@@ -70,16 +149,9 @@ impl Document {
         }
     }
 
-    /// Sets the table at `path` to the keys in `text`, whose headers are relative to that table.
-    ///
-    /// # Errors
-    /// If `text` is not TOML.
-    pub fn set_table(&mut self, path: &[&str], text: &str) -> Result<(), ParseError> {
-        let mut table = text.parse::<DocumentMut>()?.into_table();
-        clear_positions(&mut table);
-        table.set_implicit(false);
-        self.insert(path, table.into());
-        Ok(())
+    /// Sets the `[chaos]` that applies only to the network of `plan`.
+    pub fn set_chaos(&mut self, plan: &Plan, chaos: &ChaosSpec) {
+        self.insert(&own_path(plan, &["chaos"]), Item::Table(chaos.to_table()));
     }
 
     /// Removes the value at `path`, if there is one.
@@ -87,6 +159,7 @@ impl Document {
         let Some((last, parents)) = path.split_last() else {
             return;
         };
+        self.edits.push(Edit::Remove(to_owned_path(path)));
         let mut table = self.tables.as_item_mut().as_table_like_mut();
         for key in parents {
             table = table.and_then(|table| table.get_mut(key)?.as_table_like_mut());
@@ -98,10 +171,12 @@ impl Document {
 
     /// Sets the top-level `seed`.
     pub fn set_seed(&mut self, seed: u64) {
-        self.large_seed = i64::try_from(seed).is_err().then_some(seed);
-        match i64::try_from(seed) {
-            Ok(seed) => self.set(&["seed"], seed),
-            Err(_) => self.remove(&["seed"]),
+        if let Ok(seed) = i64::try_from(seed) {
+            self.large_seed = None;
+            self.set(&["seed"], seed);
+        } else {
+            self.large_seed = Some(seed);
+            self.remove(&["seed"]);
         }
     }
 
@@ -125,13 +200,19 @@ impl Document {
 
     /// Removes the steps that the text had when it was parsed, and returns them.
     pub(crate) fn take_steps(&mut self) -> Vec<Table> {
-        let steps = self.tables.remove("steps").unwrap_or_default();
+        let steps = self.tables.get("steps").cloned().unwrap_or_default();
+        self.remove(&["steps"]);
         steps.into_array_of_tables().unwrap_or_default().into_iter().collect()
     }
 
-    /// Adds a step to the end of the text. `keys` is TOML without table headers, and is written as it is.
-    pub fn push_step(&mut self, keys: &str) {
-        self.added_steps.push(keys.to_owned());
+    /// Adds a step after all others.
+    pub fn push_step(&mut self, step: &StepSpec) {
+        self.push_step_keys(step.to_table());
+    }
+
+    /// Adds a step that a user has written. None of its tables may have a header.
+    pub(crate) fn push_step_keys(&mut self, keys: Table) {
+        self.added_steps.push(keys);
     }
 
     /// Creates the table at `path`, unless it exists.
@@ -144,6 +225,7 @@ impl Document {
                     _ => toml_edit::value(InlineTable::new()),
                 };
                 insert_key(table, key, empty);
+                self.edits.push(Edit::set_empty_table(&path[..=depth]));
             }
             table = &mut table[key];
         }
@@ -152,7 +234,21 @@ impl Document {
 
     fn insert(&mut self, path: &[&str], item: Item) {
         let (last, parents) = path.split_last().expect("a path has a key");
-        insert_key(self.create_table(parents), last, item);
+        let value = item.clone().into_value().expect("the item is not empty");
+        let parent = self.create_table(parents);
+        insert_key(parent, last, item);
+        // In the text, an inline table precedes its siblings that have a header. The edits must give the same order,
+        // because that of the groups is that of the nodes.
+        let mut later_keys = Vec::new();
+        if value.is_inline_table() && !parents.is_empty() {
+            later_keys = keys_with_header(parent);
+        }
+        self.edits.push(Edit::set(path, value));
+        for key in later_keys {
+            let mut sibling = to_owned_path(parents);
+            sibling.push(key);
+            self.edits.push(Edit::MoveToEnd(sibling));
+        }
     }
 }
 
@@ -161,6 +257,7 @@ impl FromStr for Document {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         Ok(Self {
+            original: text.into(),
             tables: text.parse()?,
             ..Self::default()
         })
@@ -174,7 +271,7 @@ impl fmt::Display for Document {
         }
         writeln!(f, "{}", self.tables.to_string().trim_end())?;
         for keys in &self.added_steps {
-            write!(f, "\n{STEP_HEADER}{keys}\n")?;
+            write!(f, "\n[[steps]]\n{}\n", keys.to_string().trim())?;
         }
         Ok(())
     }
@@ -231,14 +328,13 @@ fn last_table() -> Item {
     table.into()
 }
 
-/// Makes the tables of another document follow the table into which they are inserted.
-fn clear_positions(table: &mut Table) {
-    table.set_position(None);
-    for (_, item) in table.iter_mut() {
-        match item {
-            Item::Table(inner) => clear_positions(inner),
-            Item::ArrayOfTables(list) => list.iter_mut().for_each(clear_positions),
-            Item::None | Item::Value(_) => {}
+/// Returns the keys of the tables in `parent` that are written below a header of their own.
+fn keys_with_header(parent: &Item) -> Vec<String> {
+    let mut keys = Vec::new();
+    for (key, item) in parent.as_table().into_iter().flatten() {
+        if item.as_table().is_some_and(|table| !table.is_dotted()) {
+            keys.push(key.to_owned());
         }
     }
+    keys
 }

@@ -1,13 +1,12 @@
-//! Writes faults as TOML: the examples for `trialnet faults`, and the reduced faults that the shrinker tries.
+//! The examples of the faults for `trialnet faults`, and the reduced faults that the shrinker tries.
 
 use std::collections::BTreeSet;
 
 use trialnet_chain::ChainSet;
 use trialnet_model::quorum::effects::linked_nodes;
-use trialnet_model::{BackendKind, Disruption, Fault, FaultDuration, LinkSet, NodeName, Plan, Targets};
+use trialnet_model::{BackendKind, Disruption, Fault, LinkSet, NodeName, Plan, Targets};
 
 use crate::fault_type::FaultType;
-pub use crate::raw::value::write_duration;
 use crate::{Options, load_all_text};
 
 /// The start of a scenario, with the network that each fault's examples are validated against.
@@ -53,31 +52,6 @@ fn plan_step(action: &str, chains: &'static ChainSet) -> Plan {
         .remove(0)
         .plan
         .into_first()
-}
-
-/// Formats a fault as the TOML of a step's action. Returns `None` if no TOML key can select the links that it affects.
-#[must_use]
-pub fn write_fault(plan: &Plan, fault: &Fault) -> Option<String> {
-    let kind = FaultType::find(&fault.keyword)?;
-    let targets = fault.targets.nodes();
-    let selection = match fault.link_impairments().next().map(|(links, _)| links) {
-        None | Some(LinkSet::OfTargets) => ("nodes", targets.to_vec().into()),
-        Some(LinkSet::Between(sets)) => (kind.sets_key, sets.clone().into()),
-        Some(LinkSet::Pairs(pairs)) => match pairs.as_slice() {
-            _ if *pairs == plan.links_of(&plan.node_indices(targets)) => ("nodes", targets.to_vec().into()),
-            [(a, b)] => ("between", vec![vec![a.clone()], vec![b.clone()]].into()),
-            _ => return None,
-        },
-    };
-    let mut keys: Vec<(&str, toml::Value)> = vec![selection];
-    for (key, value) in &fault.settings {
-        keys.push((key, toml::Value::try_from(value).ok()?));
-    }
-    if let FaultDuration::For(time) = fault.duration {
-        keys.push(("for", write_duration(time).into()));
-    }
-    let keys: Vec<String> = keys.iter().map(|(key, value)| format!("{key} = {value}")).collect();
-    Some(format!("{} = {{ {} }}", fault.keyword, keys.join(", ")))
 }
 
 /// Returns the variants of a fault that affect one node fewer.

@@ -1,6 +1,7 @@
 //! The registry of the language's faults, and the interface that each module in [`crate::faults`] implements.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::LazyLock;
 
 use serde_json::Value;
@@ -35,11 +36,11 @@ pub(crate) struct TwinRequest<'a> {
     pub(crate) peers: Option<&'a At<Selectors>>,
 }
 
-/// The registration of a fault. Create it with [`FaultType::new`] and pass it to `inventory::submit!`.
+/// The registration of a fault. Its module creates it with `FaultType::new`, and passes it to `inventory::submit!`.
 #[derive(Clone, Copy)]
-pub(crate) struct FaultType {
+pub struct FaultType {
     /// The TOML key that selects this fault in a step, such as `kill`.
-    pub(crate) keyword: &'static str,
+    pub keyword: &'static str,
     /// The names of the [`SharedKeys`] that this fault accepts. The fault's module needs no code to handle them.
     pub(crate) shared_keys: &'static [&'static str],
     /// Examples of the keys in this fault's TOML table, one for each way to inject the fault. They can refer to the
@@ -53,8 +54,7 @@ pub(crate) struct FaultType {
     /// background, but cannot be healed.
     pub(crate) transient: bool,
     /// The TOML key that lists the sets of nodes whose links the fault affects, such as `between` or `sides`.
-    /// `trialnet shrink` uses it to write the fault back as TOML.
-    pub(crate) sets_key: &'static str,
+    pub sets_key: &'static str,
     /// The documentation, parser and schema of the fault's TOML table. [`FaultType::new`] sets it.
     pub(crate) syntax: Syntax,
 }
@@ -93,7 +93,7 @@ impl FaultType {
     }
 
     /// Returns all faults, ordered by keyword.
-    pub(crate) fn all() -> impl Iterator<Item = &'static Self> {
+    pub fn all() -> impl Iterator<Item = &'static Self> {
         static ALL: LazyLock<Vec<&FaultType>> = LazyLock::new(|| {
             let mut all: Vec<_> = inventory::iter::<FaultType>.into_iter().collect();
             all.sort_by_key(|kind| kind.keyword);
@@ -102,8 +102,23 @@ impl FaultType {
         ALL.iter().copied()
     }
 
-    pub(crate) fn find(keyword: &str) -> Option<&'static Self> {
+    /// Returns the fault with this keyword.
+    #[must_use]
+    pub fn find(keyword: &str) -> Option<&'static Self> {
         Self::all().find(|kind| kind.keyword == keyword)
+    }
+
+    /// Returns the keys of each example, and then those of each variant.
+    pub(crate) fn example_tables(&self) -> Vec<toml::Table> {
+        let mut tables = Vec::new();
+        for keys in self.examples.iter().chain(self.variants) {
+            // An example is the content of an inline table.
+            let Ok(toml::Value::Table(table)) = ["{", keys, "}"].concat().parse() else {
+                unreachable!("the unit tests parse all examples and variants");
+            };
+            tables.push(table);
+        }
+        tables
     }
 
     /// Returns the definitions of the keys in the fault's TOML table: its own, then the [`SharedKeys`] that it accepts.
@@ -111,6 +126,18 @@ impl FaultType {
         let shared = SharedKeys::fields().into_iter();
         let shared = shared.filter(|field| self.shared_keys.contains(&field.key));
         T::fields().into_iter().chain(shared).collect()
+    }
+}
+
+impl PartialEq for FaultType {
+    fn eq(&self, other: &Self) -> bool {
+        self.keyword == other.keyword
+    }
+}
+
+impl fmt::Debug for FaultType {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.keyword)
     }
 }
 

@@ -1,48 +1,54 @@
 //! Resolves the relative paths of a scenario from the directory of its file.
 //!
-//! The paths are replaced in the text, so every copy of it (the run directory, a session, a shrunk scenario) refers to
-//! the same files from any directory.
+//! The paths are replaced in the parsed scenario, and also in its text, so that every copy of that (the run directory,
+//! a session, a shrunk scenario) refers to the same files from any directory.
 
-use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use toml::Spanned;
-use toml::de::DeValue;
+use toml::de::{DeString, DeTable, DeValue};
 
-use super::raw;
+use crate::diag::Span;
+use crate::raw;
+use crate::source::Source;
 
-/// Makes the relative file paths in the scenario `text` absolute, resolving them against `directory`. Line numbers are
-/// preserved. Returns `None` if the text has no relative path or is not TOML.
-pub(super) fn resolve(text: &str, directory: &Path) -> Option<String> {
-    let root = raw::parse_document(text, &mut Vec::new())?;
-    let mut steps = root
-        .get("steps")
-        .and_then(|steps| steps.get_ref().as_array())
-        .into_iter()
-        .flatten();
-    if !root.contains_key("commands") && steps.any(|step| step.get_ref().get("run").is_some()) {
-        return resolve(&format!("{text}\n[commands]\ndirectory = \".\"\n"), directory);
+/// Makes each relative file path in `root` absolute. It starts at the directory of the file that contains it.
+pub(crate) fn make_paths_absolute(root: &mut DeTable<'_>, source: &Source) {
+    for (span, path) in find_relative_paths("", root) {
+        if let Ok(absolute) = source.resolve_to_absolute(path, &span)
+            && let Some(absolute) = absolute.to_str()
+        {
+            *path = absolute.to_owned().into();
+        }
     }
-    resolve_values(text, directory)
 }
 
-/// Like [`resolve`], but does not add the directory of the commands.
-pub(super) fn resolve_values(text: &str, directory: &Path) -> Option<String> {
-    let root = raw::parse_document(text, &mut Vec::new())?;
-    let mut paths = Vec::new();
-    for (key, value) in &root {
-        collect(key.get_ref(), value, &mut paths);
-    }
-    if paths.is_empty() {
-        return None;
-    }
+/// Returns `text` with its relative file paths made absolute, starting at `directory`. Line numbers are preserved.
+/// `table` is the key of the table that has the keys of `text`, or empty for a whole scenario.
+pub(crate) fn write_absolute_paths(text: &str, table: &str, directory: &Path) -> String {
+    let mut root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
+    let mut paths = find_relative_paths(table, &mut root);
     paths.sort_by_key(|(span, _)| span.start);
     let mut resolved = text.to_owned();
+    // From the end, so that the earlier spans stay valid.
     for (span, path) in paths.into_iter().rev() {
-        let absolute = std::path::absolute(directory.join(path)).ok()?;
-        resolved.replace_range(span, &toml::Value::from(absolute.to_str()?).to_string());
+        if let Ok(absolute) = std::path::absolute(directory.join(&**path))
+            && let Some(absolute) = absolute.to_str()
+        {
+            resolved.replace_range(span, &toml::Value::from(absolute).to_string());
+        }
     }
-    Some(resolved)
+    resolved
+}
+
+/// Returns the directory of the file that has the steps, if they run commands and `[commands]` does not say where.
+pub(crate) fn find_command_directory(root: &DeTable<'_>, source: &Source) -> Option<PathBuf> {
+    let steps = root.get("steps")?;
+    let mut list = steps.get_ref().as_array()?.iter();
+    if root.contains_key("commands") || !list.any(|step| step.get_ref().get("run").is_some()) {
+        return None;
+    }
+    std::path::absolute(source.resolve(".", &steps.span())).ok()
 }
 
 /// Returns whether a value that need not be a path is a relative one.
@@ -86,23 +92,38 @@ fn is_path(key: &str, value: &str) -> bool {
     }
 }
 
-/// Collects the relative paths below the dotted `key`, each with the span of its string literal.
-fn collect<'a>(key: &str, value: &'a Spanned<DeValue<'_>>, paths: &mut Vec<(Range<usize>, &'a str)>) {
-    match value.get_ref() {
-        DeValue::Table(table) => {
-            // Next to `url`, `binary` is a path in the archive.
-            let is_downloaded = table.contains_key("url");
-            for (name, value) in table
-                .iter()
-                .filter(|(name, _)| !is_downloaded || name.get_ref() != "binary")
-            {
-                collect(&format!("{key}.{}", name.get_ref()), value, paths);
+/// A relative path in a parsed scenario, with the span of its string literal.
+type FoundPath<'a, 'i> = (Span, &'a mut DeString<'i>);
+
+/// Returns the relative paths in `table`, whose dotted key is `key`.
+fn find_relative_paths<'a, 'i>(key: &str, table: &'a mut DeTable<'i>) -> Vec<FoundPath<'a, 'i>> {
+    // Next to `url`, `binary` is a path in the archive.
+    let is_downloaded = table.contains_key("url");
+    let mut paths = Vec::new();
+    for (name, value) in table.iter_mut() {
+        let name = name.get_ref();
+        if is_downloaded && name == "binary" {
+            continue;
+        }
+        if key.is_empty() {
+            collect(name, value, &mut paths);
+        } else {
+            collect(&format!("{key}.{name}"), value, &mut paths);
+        }
+    }
+    paths
+}
+
+fn collect<'a, 'i>(key: &str, value: &'a mut Spanned<DeValue<'i>>, paths: &mut Vec<FoundPath<'a, 'i>>) {
+    let span = value.span();
+    match value.get_mut() {
+        DeValue::Table(table) => paths.extend(find_relative_paths(key, table)),
+        DeValue::Array(values) => {
+            for value in values.iter_mut() {
+                collect(key, value, paths);
             }
         }
-        DeValue::Array(values) => values.iter().for_each(|value| collect(key, value, paths)),
-        DeValue::String(path) if is_path(key, path) && !path.starts_with(['/', '{']) => {
-            paths.push((value.span(), path));
-        }
+        DeValue::String(path) if is_path(key, path) && !path.starts_with(['/', '{']) => paths.push((span, path)),
         _ => {}
     }
 }
@@ -124,16 +145,24 @@ mod tests {
                  [matrix]\nchain = [\"{base}a.toml\", \"devnode\", \"{base}b/d\"]\n"
             )
         };
-        assert_eq!(resolve(&text(""), Path::new("/work")), Some(text("/work/")));
-        assert_eq!(resolve(&text("/work/"), Path::new("/other")), None);
+        let resolved = write_absolute_paths(&text(""), "", Path::new("/work"));
+        assert_eq!(resolved, text("/work/"));
+        assert_eq!(write_absolute_paths(&resolved, "", Path::new("/other")), resolved);
     }
 
     #[test]
     fn commands_keep_the_directory_of_the_file() {
-        let text = "[[steps]]\nrun.command = \"./check\"\n";
-        let resolved = resolve(text, Path::new("/work")).unwrap();
-        assert_eq!(resolved, format!("{text}\n[commands]\ndirectory = \"/work\"\n"));
-        assert_eq!(resolve(&resolved, Path::new("/other")), None);
+        let (original, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let written =
+            "name = 'x'\nnetwork = { chain = 'devnode', validators = 1 }\n[[steps]]\nrun.command = './check'\n";
+        let expected = format!("{written}\n[commands]\ndirectory = \"{}\"\n", original.path().display());
+        let mut text = written.to_owned();
+        for directory in [&original, &other] {
+            let file = directory.path().join("scenario.toml");
+            std::fs::write(&file, &text).unwrap();
+            text = crate::load(&file, &options()).unwrap().text;
+            assert_eq!(text, expected);
+        }
     }
 
     #[test]

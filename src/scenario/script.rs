@@ -1,7 +1,7 @@
 //! The scenario of a run in progress, which grows by the steps that are sent to it.
 //!
-//! A sent step has no validator of its own. It is appended to the text of the steps that have begun, and that text is
-//! compiled like any file. So a step means the same from any source, and the text replays the run.
+//! A sent step has no validator of its own. It is appended to the steps that have begun, and that scenario is compiled
+//! like any other. So a step means the same from any source, and the text of the scenario replays the run.
 
 mod preparation;
 mod settings;
@@ -10,8 +10,9 @@ mod step_text;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::normalize;
 use trialnet_model::plan::sent::SentStep;
@@ -20,11 +21,12 @@ use trialnet_model::{Ms, Plan};
 use self::settings::Settings;
 pub use self::settings::{PreparedNodes, PreparedResource};
 use self::step_text::StepText;
+use crate::compile::{Compiled, LoadedScenario};
 use crate::diag::{Diagnostics, Problem, Severity};
-use crate::document::standalone::to_standalone_text;
 use crate::fault_type::FaultType;
-use crate::source::read_source;
-use crate::{LoadedScenario, Options, load_all_text, load_with_params, raw};
+use crate::options::Options;
+use crate::raw;
+use crate::source::Source;
 
 /// The source names that diagnostics show for a sent step, and for a scenario that this module has changed.
 const STEP_NAME: &str = "the step";
@@ -33,26 +35,6 @@ const SCENARIO_NAME: &str = "the prepared scenario";
 const DELAY_PRECISION: Ms = Ms(100);
 /// The largest valid `timeouts.run`.
 const MAX_RUN_TIME: Ms = Ms::secs(24 * 60 * 60);
-
-/// Like [`load_with_params`], but also accepts a file with nodes that no step starts.
-///
-/// # Errors
-/// All problems in the file, if it has any others.
-pub fn load_for_session(
-    path: &Path,
-    assignments: &crate::Assignments,
-    options: &Options,
-) -> Result<Vec<LoadedScenario>, Diagnostics> {
-    let diagnostics = match load_with_params(path, assignments, options) {
-        Ok(runs) => return Ok(runs),
-        Err(diagnostics) => diagnostics,
-    };
-    let text = read_source(path).unwrap_or_default();
-    let text = to_standalone_text(&path.display().to_string(), &text, assignments).unwrap_or(text);
-    let (mut settings, steps) = Settings::split(&text);
-    settings.allow_more_steps();
-    load_all_text(SCENARIO_NAME, &settings.join(&steps), options).map_err(|_| diagnostics)
-}
 
 /// Returns the scenario of a session: the networks of `loaded` without steps, chaos or load. They are prepared for the
 /// steps of `loaded`, for transactions and metrics, and for `extra`.
@@ -68,7 +50,7 @@ pub fn to_session(
     for plan in loaded.plan.networks() {
         settings.prepare_session(plan, extra);
     }
-    Ok(load_all_text(SCENARIO_NAME, &settings.join([]), options)?.swap_remove(0))
+    settings.join(&[]).load(SCENARIO_NAME, options)
 }
 
 /// The moment at which a step is sent.
@@ -168,40 +150,24 @@ impl Script {
         if delay > Ms(0) && !is_delayed {
             texts.insert(0, StepText::wait(delay));
         }
-        let reject = |problem: Problem| {
-            Diagnostics::new(
-                STEP_NAME,
-                text.body(),
-                vec![Problem {
-                    span: 0..text.body().len(),
-                    ..problem
-                }],
-            )
-        };
-        if let Some(id) = text.id().filter(|id| self.has_id(id)) {
-            let problem = Problem::new(
-                code::DUPLICATE_ID,
-                &(0..0),
-                format!("another step of this run has the ID `{id}`"),
-            );
-            return Err(reject(problem.label("duplicate ID").help("choose another ID, or none")));
+        if let Some(id) = text.id()
+            && self.has_id(id)
+        {
+            let message = format!("another step of this run has the ID `{id}`");
+            let problem = Problem::new(code::DUPLICATE_ID, &(0..0), message).label("duplicate ID");
+            return Err(reject_step(problem.help("choose another ID, or none"), &text));
         }
 
         // The quorum analysis of a step that has begun must not block the later ones.
-        let begun = self.merge_steps(position.planned_steps, |entry| {
-            (!entry.was_skipped).then(|| entry.text.clone())
-        });
-        let mut steps: Vec<_> = begun.iter().map(StepText::without_quorum_errors).collect();
-        texts.push(text.clone());
-        steps.extend(texts.clone());
-        let index = steps.len() - 1;
-        let scenario = self.settings.with_run_timeout(MAX_RUN_TIME).join(&steps);
-        let to_step = |diagnostics: &Diagnostics| quote_step(diagnostics, &scenario, text.body());
-        let compiled = load_all_text(SCENARIO_NAME, &scenario, options)
-            .map_err(|errors| to_step(&errors))?
-            .swap_remove(0);
+        let begun = self.begun_steps(position);
+        let mut earlier: Vec<_> = begun.iter().map(StepText::without_quorum_errors).collect();
+        earlier.extend(texts.clone());
+        let index = earlier.len();
+        let compiled = self
+            .compile_after(&earlier, &text, options)
+            .map_err(|errors| quote_step(&errors, text.body()))?;
 
-        let mut networks = compiled.plan.networks().iter().enumerate();
+        let mut networks = compiled.plans[0].networks().iter().enumerate();
         let owner = networks.find(|(_, plan)| plan.steps[index].remote().is_none());
         let (network, needed) = owner.expect("one network runs each step");
         let running = &self.plans[network];
@@ -212,14 +178,26 @@ impl Script {
         }
         let chain = options.chains.by_name(&running.network.chain);
         preparation::check(chain, running, needed, &step, position.planned_steps)
-            .map_err(|problem| reject(*problem))?;
+            .map_err(|problem| reject_step(*problem, &text))?;
+        let warnings = quote_step(&compiled.warnings, text.body());
+        texts.push(text);
         Ok(Draft {
             network,
             step,
-            warnings: to_step(&compiled.warnings),
+            warnings,
             texts,
             planned_steps: position.planned_steps,
         })
+    }
+
+    /// Validates the scenario that has the `earlier` steps and then `step`, whose text is a source file of its own.
+    fn compile_after(&self, earlier: &[StepText], step: &StepText, options: &Options) -> Result<Compiled, Diagnostics> {
+        let mut document = self.settings.with_run_timeout(MAX_RUN_TIME).join(earlier);
+        document.push_step_keys(step.added_keys().clone());
+        let source = document.source(SCENARIO_NAME);
+        let mut root = document.read(&source)?;
+        extend_last_step(&mut root, source.include_text(STEP_NAME, step.body()));
+        document.compile(root, &source, options)
     }
 
     /// Appends a step that the run has accepted, and returns its number among the sent steps, from 0. `is_replayed` is
@@ -261,7 +239,15 @@ impl Script {
         if tail >= DELAY_PRECISION {
             steps.push(StepText::wait(round_delay(tail)));
         }
-        self.settings.with_run_timeout(limit.min(MAX_RUN_TIME)).join(&steps)
+        let settings = self.settings.with_run_timeout(limit.min(MAX_RUN_TIME));
+        settings.join(&steps).to_string()
+    }
+
+    /// Returns the steps whose action has begun at `position`, in chronological order.
+    fn begun_steps(&self, position: &Position) -> Vec<StepText> {
+        self.merge_steps(position.planned_steps, |entry| {
+            (!entry.was_skipped).then(|| entry.text.clone())
+        })
     }
 
     /// Returns the first `planned_steps` of the file and the sent steps that have a text, in chronological order.
@@ -280,9 +266,7 @@ impl Script {
     /// Returns a `heal` step for each fault that has ended without one. Validation has only a lower bound on the
     /// elapsed time, so it would still avoid the fault's targets.
     fn heal_ended_faults(&self, position: &Position) -> Vec<StepText> {
-        let begun = self.merge_steps(position.planned_steps, |entry| {
-            (!entry.was_skipped).then(|| entry.text.clone())
-        });
+        let begun = self.begun_steps(position);
         let mut heals = Vec::new();
         for plan in &self.plans {
             for (step, fault) in plan.faults() {
@@ -334,24 +318,39 @@ fn extract_step(compiled: &Plan, index: usize, running: &Plan) -> SentStep {
     }
 }
 
-/// Makes the diagnostics of `scenario` quote only `step`, with which that text ends. An error elsewhere is one that the
+/// Adds the keys in `file` to the last step of `root`, which then has the span of that file.
+fn extend_last_step<'a>(root: &mut DeTable<'a>, file: &'a Source) {
+    let written = raw::parse_document(file.padded_text(), &mut Vec::new()).expect("the step is valid TOML");
+    let Some(DeValue::Array(steps)) = root.get_mut("steps").map(Spanned::get_mut) else {
+        unreachable!("the document has steps");
+    };
+    let last = steps.last_mut().expect("the document has steps");
+    let mut keys = last.get_ref().as_table().cloned().unwrap_or_default();
+    keys.extend(written);
+    *last = Spanned::new(file.spanned_text().at, DeValue::Table(keys));
+}
+
+/// Returns the diagnostics in which `problem` points at the whole `step`.
+fn reject_step(mut problem: Problem, step: &StepText) -> Diagnostics {
+    problem.span = 0..step.body().len();
+    Diagnostics::new(STEP_NAME, step.body(), vec![problem])
+}
+
+/// Makes the `diagnostics` of a scenario quote only its last `step`. An error elsewhere in the scenario is one that the
 /// step has caused, so it points at the whole step. A warning elsewhere is dropped.
-fn quote_step(diagnostics: &Diagnostics, scenario: &str, step: &str) -> Diagnostics {
-    let start = scenario.trim_end().len().saturating_sub(step.len());
-    let shift =
-        |span: &std::ops::Range<usize>| Some(span.start.checked_sub(start)?..(span.end - start).min(step.len()));
+fn quote_step(diagnostics: &Diagnostics, step: &str) -> Diagnostics {
     let mut problems = Vec::new();
     for mut problem in diagnostics.problems().iter().cloned() {
-        let span = shift(&problem.span).filter(|_| problem.file.is_none());
-        if span.is_none() && problem.severity == Severity::Warning {
-            continue;
-        }
-        if problem.file.is_none() {
-            problem.span = span.unwrap_or(0..step.len());
-            let related = problem.related.into_iter();
-            problem.related = related
-                .filter_map(|(span, label)| Some((shift(&span)?, label)))
-                .collect();
+        match diagnostics.file_of(&problem).0 {
+            STEP_NAME => problem.file = None,
+            _ if problem.severity == Severity::Warning => continue,
+            SCENARIO_NAME => {
+                problem.file = None;
+                problem.span = 0..step.len();
+                problem.related.clear();
+            }
+            // The error is in a file that the step names, such as a manifest.
+            _ => {}
         }
         problems.push(problem);
     }

@@ -2,44 +2,64 @@
 //!
 //! The files share one range of byte offsets, as if they were concatenated, so a span also identifies its file.
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use trialnet_model::files::text;
 
-use crate::diag::{Problem, SourceFile, Span};
+use crate::diag::{Diagnostics, Problem, SourceFile, Span};
 use crate::raw::At;
 
 /// A file, followed by the files that were included after it.
 pub(crate) struct Source {
+    /// The path of the file, or another name.
+    name: String,
+    /// The text, and the name that diagnostics show.
     file: Arc<SourceFile>,
     /// The offset of the file's first byte.
     pub(crate) start: usize,
     /// Whether the file is compiled into trialnet.
     pub(crate) is_builtin: bool,
+    /// Whether the file is the scenario, one of its base files or a change to them, and not a file that they name.
+    pub(crate) is_scenario: bool,
+    /// The relative paths of the scenario that have been made absolute. Only the first file has them.
+    relative_paths: RefCell<Vec<RelativePath>>,
     /// The result of [`Self::padded_text`].
     padded: OnceCell<String>,
     /// A linked list can grow while its texts are borrowed.
     next: OnceCell<Box<Source>>,
 }
 
+/// A path that a scenario has in relative form.
+struct RelativePath {
+    absolute: PathBuf,
+    /// The path as it was written, after the directory of its file.
+    written: PathBuf,
+}
+
 impl Source {
     /// Creates the source of a scenario. If `name` is the path of a file, relative paths resolve from its directory.
     pub(crate) fn new(name: &str, text: &str) -> Self {
-        let (name, text) = (name.to_owned(), text.to_owned());
+        let file = SourceFile {
+            name: name.to_owned(),
+            text: text.to_owned(),
+        };
         Self {
-            file: Arc::new(SourceFile { name, text }),
+            name: name.to_owned(),
+            file: Arc::new(file),
             start: 0,
             is_builtin: false,
+            is_scenario: true,
+            relative_paths: RefCell::default(),
             padded: OnceCell::new(),
             next: OnceCell::new(),
         }
     }
 
     pub(crate) fn name(&self) -> &str {
-        &self.file.name
+        &self.name
     }
 
     /// Returns the whole text with its span.
@@ -62,7 +82,7 @@ impl Source {
 
     /// Returns the paths of the files that have been included.
     pub(crate) fn included_paths(&self) -> Vec<PathBuf> {
-        let names = self.files().skip(1).map(|source| PathBuf::from(&source.file.name));
+        let names = self.files().skip(1).map(|source| PathBuf::from(&source.name));
         names.filter(|path| path.is_file()).collect()
     }
 
@@ -86,10 +106,37 @@ impl Source {
 
     /// Resolves `path`, which is written at `span`, from the directory of the file that contains that span.
     pub(crate) fn resolve(&self, path: &str, span: &Span) -> PathBuf {
-        let file = Path::new(&self.file_at(span).file.name);
+        let file = Path::new(&self.file_at(span).name);
         // A pipe has no directory of its own.
         let directory = file.parent().filter(|_| file.is_file()).unwrap_or(Path::new(""));
         directory.join(path).components().collect()
+    }
+
+    /// Like [`Self::resolve`], but returns an absolute path, which diagnostics still show as it was written.
+    pub(crate) fn resolve_to_absolute(&self, path: &str, span: &Span) -> io::Result<PathBuf> {
+        let absolute = std::path::absolute(self.resolve(".", span).join(path))?;
+        self.relative_paths.borrow_mut().push(RelativePath {
+            absolute: absolute.clone(),
+            written: self.resolve(path, span),
+        });
+        Ok(absolute)
+    }
+
+    /// Returns `path` for a diagnostic: relative again, if it comes from a relative path of the scenario.
+    pub(crate) fn shown(&self, path: &Path) -> PathBuf {
+        let known = self.relative_paths.borrow();
+        if let Some(same) = known.iter().find(|known| known.absolute == path) {
+            return same.written.clone();
+        }
+        // A file that the scenario names may name its neighbors.
+        for RelativePath { absolute, written } in known.iter() {
+            if let Some(directory) = absolute.parent()
+                && let Ok(rest) = path.strip_prefix(directory)
+            {
+                return written.with_file_name(rest);
+            }
+        }
+        path.to_owned()
     }
 
     /// Reads a file of at most `limit` bytes and appends it, unless it is already included.
@@ -97,11 +144,16 @@ impl Source {
         let name = path.display().to_string();
         // Files that extend each other would otherwise get ever longer names, such as `a/../a/../a/b.toml`.
         let real = std::fs::canonicalize(path).ok();
-        let is_same = |source: &&Self| real.is_some() && std::fs::canonicalize(&source.file.name).ok() == real;
-        match self.find(&name).or_else(|| self.files().skip(1).find(is_same)) {
-            Some(known) => Ok(known),
-            None => Ok(self.append(Self::new(&name, &text::read(path, limit)?))),
+        let is_same = |source: &&Self| real.is_some() && std::fs::canonicalize(&source.name).ok() == real;
+        if let Some(known) = self.find(&name).or_else(|| self.files().skip(1).find(is_same)) {
+            return Ok(known);
         }
+        let shown = self.shown(path).display().to_string();
+        Ok(self.append(Self {
+            name,
+            is_scenario: false,
+            ..Self::new(&shown, &text::read(path, limit)?)
+        }))
     }
 
     /// Appends `text`, the definition of the built-in chain or service `chain`, unless it is already included.
@@ -110,12 +162,13 @@ impl Source {
         self.find(&name).unwrap_or_else(|| {
             self.append(Self {
                 is_builtin: true,
+                is_scenario: false,
                 ..Self::new(&name, text)
             })
         })
     }
 
-    /// Appends a file, even if it is already included.
+    /// Appends a part of the scenario, even if it is already included.
     pub(crate) fn include_text(&self, name: &str, text: &str) -> &Self {
         self.append(Self::new(name, text))
     }
@@ -127,18 +180,27 @@ impl Source {
     }
 
     fn find(&self, name: &str) -> Option<&Self> {
-        self.files().find(|source| source.file.name == name)
+        self.files().find(|source| source.name == name)
+    }
+
+    fn last(&self) -> &Self {
+        self.files().last().unwrap_or(self)
+    }
+
+    /// Returns the offset that the next included file gets.
+    pub(crate) fn next_start(&self) -> usize {
+        let last = self.last();
+        // The gap leaves room for an empty span at the end of the previous file.
+        last.start + last.text().len() + 1
     }
 
     fn append(&self, mut file: Self) -> &Self {
-        let last = self.files().last().unwrap_or(self);
-        // The gap leaves room for an empty span at the end of the previous file.
-        file.start = last.start + last.text().len() + 1;
-        last.next.get_or_init(|| Box::new(file))
+        file.start = self.next_start();
+        self.last().next.get_or_init(|| Box::new(file))
     }
 
-    /// Makes the spans of `problems` relative to their files, and attaches each included file to its problems.
-    pub(crate) fn locate(&self, mut problems: Vec<Problem>) -> Vec<Problem> {
+    /// Returns the diagnostics in which each of the `problems` quotes the file that has it.
+    pub(crate) fn diagnose(&self, mut problems: Vec<Problem>) -> Diagnostics {
         for problem in &mut problems {
             let source = self.file_at(&problem.span);
             (problem.related).retain(|(span, _)| self.file_at(span).start == source.start);
@@ -148,7 +210,7 @@ impl Source {
             }
             problem.file = (source.start > 0).then(|| Arc::clone(&source.file));
         }
-        problems
+        Diagnostics::new(self.name(), self.text(), problems)
     }
 }
 

@@ -11,10 +11,11 @@ use trialnet_model::BackendKind;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::{self, MAX_TOML};
 
-use crate::compose::bases::{Paths, extend_services, read_lineage, read_scenario};
+use crate::compile::build_plan;
+use crate::compose::bases::{extend_services, read_lineage, read_scenario};
 use crate::diag::Span;
 use crate::source::Source;
-use crate::{Diagnostics, Options, Severity, build_plan, load_all_text, raw};
+use crate::{Diagnostics, Options, Severity, load_all_text, raw};
 
 /// Returns the canonical paths of the files that the scenario in `file` extends and completes, and of those that its
 /// services extend. A base with a `name`, or one that is valid by itself, is not among them.
@@ -22,10 +23,10 @@ use crate::{Diagnostics, Options, Severity, build_plan, load_all_text, raw};
 pub fn incomplete_bases(file: &Path, chains: &'static ChainSet) -> Vec<PathBuf> {
     let name = file.display().to_string();
     let source = Source::new(&name, &text::read(file, MAX_TOML).unwrap_or_default());
-    let Some(root) = read_scenario(&name, &source, Paths::AsWritten, &mut Vec::new()) else {
+    let Some(root) = read_scenario(&source, &mut Vec::new()) else {
         return Vec::new();
     };
-    let lineage = read_lineage(&name, &source, &mut Vec::new()).unwrap_or_default();
+    let lineage = read_lineage(&source, &mut Vec::new()).unwrap_or_default();
 
     let known_files = source.included_paths().len();
     let mut bases = Vec::new();
@@ -109,7 +110,7 @@ impl Extension<'_> {
     fn includes(&self, file: &str, options: &Options) -> bool {
         let name = self.source.name();
         let source = Source::new(name, self.source.text());
-        let root = read_scenario(name, &source, Paths::AsWritten, &mut Vec::new()).unwrap_or_default();
+        let root = read_scenario(&source, &mut Vec::new()).unwrap_or_default();
         let bases = source.included_paths().len();
         for case in raw::cases(root, None, &mut Vec::new()) {
             drop(build_plan(case, &source, 0, options));

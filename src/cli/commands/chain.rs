@@ -233,8 +233,8 @@ fn load_variant(
         .expect("the template has all of its variables");
     let options = run::options(args.backend.into(), None);
     let name = "the generated scenario";
-    let runs = trialnet_scenario::load_all_text(name, &text, &options)?;
-    Ok(run::apply_host_settings(Path::new(name), runs, args.cluster_file.path.as_deref(), &options)?.remove(0))
+    let inputs = run::host_inputs(args.cluster_file.path.clone());
+    Ok(trialnet_scenario::load_text_with(name, &text, &inputs, &options)?.remove(0))
 }
 
 fn outcome_of(check: &str, plan: &Plan, report: &Report) -> Outcome {

@@ -1,27 +1,27 @@
 //! `trialnet explore`: runs generated scenarios, and shrinks those that fail.
 
+mod pods;
+
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueHint};
-use trialnet_model::{Capability, Ms};
+use trialnet_agent::binary::find_program;
+use trialnet_model::{BackendKind, Capability, Ms};
 use trialnet_report::exit;
 use trialnet_report::run_dir::{HOME, create_git_ignored};
 use trialnet_report::table::table;
-use trialnet_scenario::explore::Generator;
+use trialnet_report::ui::Ui;
+use trialnet_search::explore::{CandidateRunner, Limits, Search, Store, hash_inputs};
+use trialnet_search::generate::Generator;
 
 use super::context::Context;
 use super::options::{Backend, ClusterArgs};
 use super::scenarios::LoadArgs;
 use super::session::parse_duration;
 use crate::error::{CommandError, Result};
-use crate::explore::inputs::hash_inputs;
-use crate::explore::pods;
-use crate::explore::runner::Runner;
-use crate::explore::search::{Limits, Search};
-use crate::explore::store::Store;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExploreArgs {
@@ -85,14 +85,7 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
     let ui = context.ui;
     let generator = Arc::new(create_generator(args, context)?);
     if args.list {
-        let rows = generator.features().iter().map(|feature| {
-            let state = feature
-                .unavailable
-                .as_ref()
-                .map_or("yes".to_owned(), |reason| format!("no: {reason}"));
-            [feature.kind.as_str().to_owned(), feature.name.clone(), state]
-        });
-        ui.out(&table("", &rows.into_iter().collect::<Vec<_>>()));
+        ui.out(&format_features(&generator));
         return Ok(exit::PASSED);
     }
     let dir = match &args.dir {
@@ -103,7 +96,58 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
         }
     };
     let store = Store::open(&dir, Arc::clone(&generator), ui.clone(), args.worker_until.is_some())?;
-    store.set_inputs(hash_inputs(&generator, args.image.as_deref()))?;
+    let mut inputs = hash_inputs(&generator, |name| find_program(name, None).ok());
+    // Of the binaries in an image, only the name of that image is known.
+    if let Some(image) = &args.image {
+        inputs.insert("--image".to_owned(), image.clone());
+    }
+    store.set_inputs(inputs)?;
+
+    let mut codes = vec![exit::PASSED];
+    if let Err(error) = explore(args, generator, &store, context).await {
+        if store.results().candidates() == 0 {
+            return Err(error);
+        }
+        // The results so far still get their summary.
+        codes.push(error.print(ui));
+    }
+    if context.cancel.stop.is_cancelled() {
+        codes.push(exit::INTERRUPTED);
+    }
+    if args.worker_until.is_none() {
+        codes.extend(print_summary(&store, &dir, ui));
+    }
+    Ok(exit::worst(codes))
+}
+
+fn create_generator(args: &ExploreArgs, context: Context<'_>) -> Result<Generator> {
+    let backend = BackendKind::from(args.backend);
+    let scenario = args.load.load_for_session(&args.base, backend, None, context.ui)?;
+    let has_fuse = backend.has(Capability::NodeAgent) || args.pods.is_none() && can_open_fuse();
+    Generator::new(&scenario, has_fuse).map_err(|reason| {
+        let message = format!("cannot explore {}: {reason}", args.base.display());
+        CommandError::new(exit::SCENARIO_INVALID, message)
+    })
+}
+
+fn can_open_fuse() -> bool {
+    std::fs::File::options().write(true).open("/dev/fuse").is_ok()
+}
+
+fn format_features(generator: &Generator) -> String {
+    let mut rows = Vec::new();
+    for feature in generator.features() {
+        let state = match &feature.unavailable {
+            Some(reason) => format!("no: {reason}"),
+            None => "yes".to_owned(),
+        };
+        rows.push([feature.kind.as_str().to_owned(), feature.name.clone(), state]);
+    }
+    table("", &rows)
+}
+
+/// Runs candidates on this host or in pods, until a limit is reached.
+async fn explore(args: &ExploreArgs, generator: Arc<Generator>, store: &Store, context: Context<'_>) -> Result<()> {
     let limits = Limits {
         deadline: match args.worker_until {
             Some(seconds) => UNIX_EPOCH + Duration::from_secs(seconds.into()),
@@ -113,45 +157,34 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
         jobs: args.jobs.get(),
         shrink_runs: args.shrink_runs,
     };
-    let runner = Runner {
+    let options = context.run_options(None, args.cluster.flags());
+    if let Some(count) = args.pods {
+        let exploring = pods::explore(&generator, &options, store, limits, count.get(), args.image.clone());
+        return Box::pin(exploring).await;
+    }
+    let runner = CandidateRunner {
         generator,
-        options: context.run_options(None, args.cluster.flags()),
+        scenarios: Arc::new(options),
+        stop: context.cancel.stop.clone(),
     };
-    let ended = match args.pods {
-        Some(count) => Box::pin(pods::explore(&runner, &store, limits, count.get(), args.image.clone())).await,
-        None => Box::pin(Search::new(&runner, &store, limits, args.seed).run()).await,
-    };
-    if ended.is_err() && store.results().candidates() == 0 {
-        return ended.map(|()| exit::PASSED);
-    }
-    let mut codes = vec![ended.map_or_else(|error| error.print(ui), |()| exit::PASSED)];
-    codes.extend(context.cancel.stop.is_cancelled().then_some(exit::INTERRUPTED));
-    if args.worker_until.is_none() {
-        let results = store.results();
-        ui.out(&format!("\n{}", results.summary(&dir)));
-        codes.extend(results.new_groups().map(|_| exit::SCENARIO_FAILED));
-        for failure in results.outdated_failures() {
-            ui.err(&format!("{} has not been checked again; resume to do so", failure.id));
-            codes.push(exit::INCONCLUSIVE);
-        }
-        if results.judged() <= results.unjudged() {
-            ui.err("too few candidates were judged for the exploration to pass");
-            codes.push(exit::INCONCLUSIVE);
-        }
-    }
-    Ok(exit::worst(codes))
+    Ok(Box::pin(Search::new(&runner, store, limits, args.seed).run()).await?)
 }
 
-fn create_generator(args: &ExploreArgs, context: Context<'_>) -> Result<Generator> {
-    let scenario = args
-        .load
-        .load_for_session(&args.base, args.backend.into(), None, context.ui)?;
-    let has_device = || std::fs::File::options().write(true).open("/dev/fuse").is_ok();
-    let has_fuse = scenario.plan.backend().has(Capability::NodeAgent) || args.pods.is_none() && has_device();
-    Generator::new(&scenario, has_fuse).map_err(|reason| {
-        CommandError::new(
-            exit::SCENARIO_INVALID,
-            format!("cannot explore {}: {reason}", args.base.display()),
-        )
-    })
+/// Prints the results in `dir`, and returns an exit code for each reason why the exploration has not passed.
+fn print_summary(store: &Store, dir: &Path, ui: &Ui) -> Vec<u8> {
+    let results = store.results();
+    ui.out(&format!("\n{}", results.summary(dir)));
+    let mut codes = Vec::new();
+    if results.new_groups().next().is_some() {
+        codes.push(exit::SCENARIO_FAILED);
+    }
+    for failure in results.outdated_failures() {
+        ui.err(&format!("{} has not been checked again; resume to do so", failure.id));
+        codes.push(exit::INCONCLUSIVE);
+    }
+    if results.judged() <= results.unjudged() {
+        ui.err("too few candidates were judged for the exploration to pass");
+        codes.push(exit::INCONCLUSIVE);
+    }
+    codes
 }

@@ -8,7 +8,7 @@ use trialnet_model::{BackendKind, ScenarioPlan, count, list};
 use trialnet_report::exit;
 use trialnet_report::ui::Ui;
 use trialnet_report::ui::annotation::Annotation;
-use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
+use trialnet_scenario::{Diagnostics, Inputs, LoadedScenario, RenderStyle, Severity, load_file_with, load_text_with};
 
 use super::files::select;
 use super::options::{ClusterFileArg, ParamArgs};
@@ -58,12 +58,8 @@ impl LoadArgs {
         seed: Option<u64>,
         ui: &Ui,
     ) -> Result<Vec<LoadedScenario>> {
-        let runs = self.load_with(
-            |file, options| trialnet_scenario::load_with_params(file, &self.params.assignments(), options),
-            file,
-            &run::options(backend, seed),
-            ui,
-        )?;
+        let runs = load_file_with(file, &self.inputs(), &run::options(backend, seed));
+        let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
         if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
             print_diagnostics(&run.warnings, ui);
             if self.deny_warnings {
@@ -78,24 +74,19 @@ impl LoadArgs {
     /// scenario.
     pub(super) fn load_example(&self, ui: &Ui) -> Result<ScenarioPlan> {
         let text = "name = 'example'\nnetwork = { chain = 'devnode', validators = 1 }";
-        let name = "the example scenario";
-        let load = |_: &Path, options: &Options| trialnet_scenario::load_all_text(name, text, options);
         let options = run::options(BackendKind::Kubernetes, None);
-        Ok(self.load_with(load, name.as_ref(), &options, ui)?.remove(0).plan)
+        match load_text_with("the example scenario", text, &self.inputs(), &options) {
+            Ok(mut runs) => Ok(runs.remove(0).plan),
+            Err(errors) => Err(reject_scenario(&errors, ui)),
+        }
     }
 
-    /// Loads a file with `load`, applies the cluster file and the installed versions, and prints any errors.
-    pub(super) fn load_with(
-        &self,
-        load: impl FnOnce(&Path, &Options) -> std::result::Result<Vec<LoadedScenario>, Diagnostics>,
-        file: &Path,
-        options: &Options,
-        ui: &Ui,
-    ) -> Result<Vec<LoadedScenario>> {
-        let configure = |runs| run::apply_host_settings(file, runs, self.cluster_file.path.as_deref(), options);
-        load(file, options)
-            .and_then(configure)
-            .map_err(|errors| reject_scenario(&errors, ui))
+    /// Returns what the arguments and this host add to each scenario.
+    fn inputs(&self) -> Inputs {
+        Inputs {
+            assignments: self.params.assignments(),
+            ..run::host_inputs(self.cluster_file.path.clone())
+        }
     }
 
     /// Loads the selected runs. Prints the diagnostics of all files before it fails because of an invalid one.
@@ -172,12 +163,12 @@ impl LoadArgs {
         if self.deny_warnings {
             self.load_file(file, backend, seed, ui)?;
         }
-        let runs = self.load_with(
-            |file, options| trialnet_scenario::script::load_for_session(file, &self.params.assignments(), options),
-            file,
-            &run::options(backend, seed),
-            ui,
-        )?;
+        let inputs = Inputs {
+            has_more_steps: true,
+            ..self.inputs()
+        };
+        let runs = load_file_with(file, &inputs, &run::options(backend, seed));
+        let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
         self.check_assignments(&runs)?;
         let mut runs: Vec<_> = runs.into_iter().map(|run| (file.to_owned(), run)).collect();
         if let Some(name) = &self.only {

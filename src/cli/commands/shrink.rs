@@ -2,19 +2,21 @@
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Args, ValueHint};
 use trialnet_model::{Capability, count};
 use trialnet_report::exit;
 use trialnet_report::run_dir::HOME;
-use trialnet_report::ui::paint;
+use trialnet_report::ui::{Ui, paint};
+use trialnet_search::shrink::{Budget, FailedRun, ShrinkOptions, ShrinkResult, shrink};
 
 use super::context::Context;
 use super::options::ClusterArgs;
 use super::plan::schedule_table;
 use crate::error::{CommandError, Result, UsageContext};
-use crate::shrink::chaos::{Failure, ShrinkOptions, shrink};
-use crate::shrink::trials::Budget;
+
+const OUTPUT_HELP: &str = "choose another file with -o";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ShrinkArgs {
@@ -49,32 +51,39 @@ pub(crate) struct ShrinkArgs {
 /// Reduces the faults of a failed chaos run and writes them as a scenario. The exit code is 0 only if that scenario
 /// reproduced the failure.
 pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
-    let (ui, help) = (context.ui, "choose another file with -o");
-    let failure = Failure::read(&args.run_dir, args.code.as_deref())?;
-    let (scenario, code, injected) = (&failure.plan.scenario, &failure.code, failure.schedule.len());
-    let output = (args.output.clone()).unwrap_or_else(|| format!("{scenario}-smallest.toml").into());
+    let ui = context.ui;
+    let failure = FailedRun::read(
+        &args.run_dir,
+        args.code.as_deref(),
+        trialnet_chains::Registry::current(),
+    )?;
+    let output = match &args.output {
+        Some(output) => output.clone(),
+        None => format!("{}-smallest.toml", failure.plan.scenario).into(),
+    };
     if output.exists() {
-        return Err(CommandError::usage(format!("{} already exists", output.display())).with_help(help));
+        return Err(CommandError::usage(format!("{} already exists", output.display())).with_help(OUTPUT_HELP));
     }
-    let budget = Budget {
+    let mut budget = Budget {
         runs: args.tries.get(),
         repeat: args.repeat.get(),
-        // Concurrent runs would inject faults into the same attached pods.
-        jobs: if !failure.plan.network_has(Capability::StartedByRun) {
-            1
-        } else {
-            args.jobs.get()
-        },
+        jobs: args.jobs.get(),
     };
+    // Concurrent runs would inject faults into the same attached pods.
+    if !failure.plan.network_has(Capability::StartedByRun) {
+        budget.jobs = 1;
+    }
     let options = ShrinkOptions {
         budget,
         dir: Path::new(HOME).join(format!("shrink-{}", crate::run::run_id())),
-        run: context.run_options(None, args.cluster.flags()),
+        runner: Arc::new(context.run_options(None, args.cluster.flags())),
+        stop: context.cancel.stop.clone(),
     };
     ui.err(&format!(
-        "shrinking the chaos schedule ({}) of {}, which failed with {code}",
-        count(injected, "fault"),
-        failure.plan.title()
+        "shrinking the chaos schedule ({}) of {}, which failed with {}",
+        count(failure.schedule.len(), "fault"),
+        failure.plan.title(),
+        failure.code
     ));
     let smallest = Box::pin(shrink(&failure, &options, ui)).await;
     if options.dir.exists()
@@ -83,26 +92,37 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         ui.err(&format!("{} {error}", paint::warn("left behind:")));
     }
     let smallest = smallest?;
-    trialnet_model::plan::secrets::write_masked(&output, &smallest.text).usage_error(help)?;
-    let (kept, runs) = (count(smallest.schedule.len(), "fault"), count(smallest.runs, "run"));
-    ui.out(&format!("kept {kept} of {injected}, after {runs}:"));
+    trialnet_model::plan::secrets::write_masked(&output, &smallest.text).usage_error(OUTPUT_HELP)?;
+    Ok(print_result(&failure, &smallest, &output, ui))
+}
+
+/// Describes the scenario in the file `output`, and returns the exit code.
+fn print_result(failure: &FailedRun, smallest: &ShrinkResult, output: &Path, ui: &Ui) -> u8 {
+    let code = &failure.code;
+    ui.out(&format!(
+        "kept {} of {}, after {}:",
+        count(smallest.schedule.len(), "fault"),
+        failure.schedule.len(),
+        count(smallest.runs, "run")
+    ));
     ui.out(&schedule_table(&smallest.schedule));
     if smallest.removed_nodes > 0 {
         ui.out(&format!("removed {}", count(smallest.removed_nodes, "node")));
     }
-    let form = match smallest.steps_only {
-        true => "as ordinary steps",
-        false => "as a chaos schedule",
+    let form = if smallest.steps_only {
+        "as ordinary steps"
+    } else {
+        "as a chaos schedule"
     };
     ui.out(&format!("written to {} {form}", output.display()));
     if smallest.confirmed {
         ui.out(&format!("confirmed: the new scenario fails with {code}"));
         ui.out("its `outcome` expects that failure; remove the key to make it a regression test");
-        return Ok(exit::PASSED);
+        return exit::PASSED;
     }
     let note = paint::warn("note:");
     ui.err(&format!(
         "{note} the written scenario did not reproduce {code}: the failure is flaky, or --tries was too low"
     ));
-    Ok(exit::INCONCLUSIVE)
+    exit::INCONCLUSIVE
 }

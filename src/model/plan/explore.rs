@@ -31,7 +31,8 @@ pub struct SearchSpace {
     pub known: Vec<String>,
 }
 
-/// What the generator adds to a base scenario. It consists of numbered parts, each of which is removed as a whole.
+/// What the generator has added to a base scenario, in its stored form. It consists of numbered parts, each of which is
+/// removed as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     /// The seed from which the candidate was generated, and with which it runs.
@@ -69,61 +70,12 @@ pub struct CandidateStep {
 }
 
 impl Candidate {
-    /// Returns the numbers of the parts.
+    /// Returns the number of parts.
     #[must_use]
-    pub fn parts(&self) -> BTreeSet<usize> {
-        self.settings
-            .iter()
-            .map(|setting| setting.part)
-            .chain(self.steps.iter().map(|step| step.part))
-            .collect()
-    }
-
-    /// Returns the paths and values of the settings, in which consecutive lists with the same path are joined.
-    #[must_use]
-    pub fn merge_settings(&self) -> Vec<(&[String], Value)> {
-        let mut merged: Vec<(&[String], Value)> = Vec::new();
-        for Setting { path, value, .. } in &self.settings {
-            match (merged.last_mut(), value) {
-                (Some((last, Value::Array(list))), Value::Array(more)) if last == path => list.extend_from_slice(more),
-                _ => merged.push((path, value.clone())),
-            }
-        }
-        merged
-    }
-
-    /// Returns the candidate with a load that replays `transactions`, each a part of its own, in place of its generated
-    /// load. `None` if there are none, or if it replays them already.
-    #[must_use]
-    pub fn with_replay(&self, transactions: &[GeneratedTx]) -> Option<Self> {
-        let is_generated = |setting: &Setting| setting.path == ["load"] && setting.value["generate"] == true;
-        let index = self
-            .settings
-            .iter()
-            .position(is_generated)
-            .filter(|_| !transactions.is_empty())?;
-        let mut replaying = self.clone();
-        replaying.settings[index].value = serde_json::json!({ "replay": [] });
-        let to_setting = |(part, tx)| Setting {
-            part,
-            feature: None,
-            path: vec!["load".to_owned(), "replay".to_owned()],
-            value: serde_json::json!([tx]),
-        };
-        let first_part = self.parts().last()? + 1;
-        replaying
-            .settings
-            .extend((first_part..).zip(transactions).map(to_setting));
-        Some(replaying)
-    }
-
-    /// Returns the candidate without these parts.
-    #[must_use]
-    pub fn without_parts(&self, parts: &[usize]) -> Self {
-        let mut smaller = self.clone();
-        smaller.settings.retain(|setting| !parts.contains(&setting.part));
-        smaller.steps.retain(|step| !parts.contains(&step.part));
-        smaller
+    pub fn count_parts(&self) -> usize {
+        let of_settings = self.settings.iter().map(|setting| setting.part);
+        let of_steps = self.steps.iter().map(|step| step.part);
+        of_settings.chain(of_steps).collect::<BTreeSet<_>>().len()
     }
 }
 

@@ -16,13 +16,6 @@ use crate::source::Source;
 /// The most base files of a scenario. Each is parsed with padding for all earlier ones.
 const MAX_BASES: usize = 32;
 
-/// How the relative paths in a scenario and its base files are read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Paths {
-    AsWritten,
-    Absolute,
-}
-
 fn find_extends(table: &DeTable<'_>) -> Option<At<String>> {
     let value = table.get("extends")?;
     Some(At::new(&value.span(), value.get_ref().as_str()?.to_owned()))
@@ -34,26 +27,17 @@ pub(crate) fn base_path(name: &str, text: &str) -> Option<At<PathBuf>> {
     Some(path.with(Source::new(name, text).resolve(&path, &path.at)))
 }
 
-/// Parses the scenario `name`, which is the first file of `source`, and merges it with its base files.
-pub(crate) fn read_scenario<'a>(
-    name: &str,
-    source: &'a Source,
-    paths: Paths,
-    out: &mut Vec<Problem>,
-) -> Option<DeTable<'a>> {
-    let files = read_lineage(name, source, out)?;
-    if files.len() == 1 && paths == Paths::AsWritten {
+/// Parses the scenario in the first file of `source`, and merges it with its base files.
+pub(crate) fn read_scenario<'a>(source: &'a Source, out: &mut Vec<Problem>) -> Option<DeTable<'a>> {
+    let files = read_lineage(source, out)?;
+    if files.len() == 1 {
         let mut root = raw::parse_document(source.text(), out)?;
         raw::expand_validators(&mut root);
         return Some(root);
     }
     let mut merged = DeTable::new();
     // Tables are read in the order of their spans, so inherited groups and networks come first.
-    for (name, mut text) in files.into_iter().rev() {
-        if paths == Paths::Absolute {
-            let directory = Source::new(&name, "").resolve(".", &(0..0));
-            text = crate::paths::resolve_values(&text, &directory).unwrap_or(text);
-        }
+    for (name, text) in files.into_iter().rev() {
         let mut own = raw::parse_document(source.include_text(&name, &text).padded_text(), out)?;
         if find_extends(&own).is_some() {
             own.remove("extends");
@@ -66,8 +50,8 @@ pub(crate) fn read_scenario<'a>(
 }
 
 /// Returns the name and the text of the scenario, of its base, and so on.
-pub(crate) fn read_lineage(name: &str, source: &Source, out: &mut Vec<Problem>) -> Option<Vec<(String, String)>> {
-    let mut files = vec![(name.to_owned(), source.text().to_owned())];
+pub(crate) fn read_lineage(source: &Source, out: &mut Vec<Problem>) -> Option<Vec<(String, String)>> {
+    let mut files = vec![(source.name().to_owned(), source.text().to_owned())];
     while let Some((name, text)) = files.last()
         && let Some(base) = base_path(name, text)
     {
@@ -133,7 +117,7 @@ fn include_service<'a>(name: &At<String>, source: &'a Source) -> Result<&'a Sour
         let path = source.resolve(name, &name.at);
         let help = "a relative path starts at the directory of the file that contains it";
         let unreadable = |error| {
-            problem(format!("cannot read {}: {error}", path.display()))
+            problem(format!("cannot read {}: {error}", source.shown(&path).display()))
                 .help(help)
                 .into()
         };

@@ -249,11 +249,7 @@ pub(super) fn to_toml(value: &Value, span: &Span) -> Spanned<DeValue<'static>> {
         Value::Null => DeValue::String("".into()),
         Value::Bool(flag) => DeValue::Boolean(*flag),
         Value::String(text) => DeValue::String(text.clone().into()),
-        Value::Number(number) => {
-            // Only the parser can create a number, which borrows its few bytes of text.
-            let text: &str = number.to_string().leak();
-            DeValue::parse(text).map_or(DeValue::String(text.into()), Spanned::into_inner)
-        }
+        Value::Number(number) => raw::to_number(&number.to_string()),
         Value::Array(list) => DeValue::Array(list.iter().map(|element| to_toml(element, span)).collect()),
         Value::Object(table) => {
             let entry = |(key, value): (&String, &Value)| {

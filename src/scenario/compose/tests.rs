@@ -4,7 +4,7 @@ use serde_json::json;
 use trialnet_model::verdict::Verdict;
 use trialnet_model::{BackendKind, Ms};
 
-use crate::{Diagnostics, LoadedScenario, Options, RenderStyle};
+use crate::{Diagnostics, Inputs, LoadedScenario, Options, RenderStyle};
 
 const OPTIONS: Options = Options {
     seed: Some(1),
@@ -36,10 +36,11 @@ fn load(base: &str, own: &str, set: &[(&str, &str)]) -> Result<Vec<LoadedScenari
         format!("name = \"child\"\nextends = \"shared/base.toml\"\n{own}"),
     )
     .unwrap();
-    let assignments = set
-        .iter()
-        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    crate::load_with_params(&file, &assignments.collect(), &OPTIONS)
+    let mut inputs = Inputs::default();
+    for (name, value) in set {
+        inputs.assignments.insert((*name).to_owned(), (*value).to_owned());
+    }
+    crate::load_file_with(&file, &inputs, &OPTIONS)
 }
 
 fn error_of(own: &str, set: &[(&str, &str)]) -> String {

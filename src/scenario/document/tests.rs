@@ -1,5 +1,8 @@
+use trialnet_model::Ms;
+
 use super::*;
 use crate::load_all_text;
+use crate::step::ActionSpec;
 use crate::validate::tests::options;
 
 fn edit(text: &str, change: impl FnOnce(&mut Document)) -> String {
@@ -25,11 +28,11 @@ fn edits_keep_the_comments() {
 fn new_tables_and_steps_follow_the_text() {
     let text = "[[steps]]\nwait = '1s'\n[network]\n[[steps]]\nwait = '2s'\n";
     let edited = edit(text, |document| {
-        document.push_step("wait = '3s'");
+        document.push_step(&StepSpec::new(ActionSpec::Wait(Ms::secs(3))));
         document.set_default(&["timeouts", "run"], "1m");
         document.set_default(&["timeouts", "run"], "2m");
     });
-    let added = "\n[timeouts]\nrun = \"1m\"\n\n[[steps]]\nwait = '3s'\n";
+    let added = "\n[timeouts]\nrun = \"1m\"\n\n[[steps]]\nwait = \"3s\"\n";
     assert_eq!(edited, format!("{text}{added}"));
 }
 
@@ -76,6 +79,7 @@ fn a_seed_of_any_size_replaces_the_old_one() {
         };
         let plan = crate::load_text("seeded", &document.to_string(), &options).unwrap();
         assert_eq!(plan.seed, seed);
+        assert_eq!(document.to_plan("seeded", &options).unwrap().seed(), seed);
     }
 }
 
@@ -89,4 +93,34 @@ fn each_table_in_a_list_has_its_own_line() {
         edited,
         "[load]\nreplay = [\n    { height = 1 },\n    { height = 2 },\n]\n"
     );
+}
+
+#[test]
+fn new_groups_have_the_same_order_in_the_plan_as_in_the_text() {
+    for groups in [
+        "groups = { z.count = 1, b.count = 1 }",
+        "groups.z.count = 1\ngroups.b.count = 1",
+        "[network.groups]\nz.count = 1\n[network.groups.b]\ncount = 1",
+        "[network.groups.z]\ncount = 1\n[network.groups.b]\ncount = 1",
+    ] {
+        let text = format!("name = 'x'\n[network]\nchain = 'devnode'\n{groups}\n");
+        let mut document: Document = text.parse().unwrap();
+        for name in ["y", "a", "y"] {
+            document.set(&["network", "groups", name], toml::toml! { count = 1 });
+        }
+        document.set(&["network", "groups", "z", "count"], 2);
+        let loaded = document.load("x", &options()).unwrap();
+        let from_text = crate::load_text("x", &loaded.text, &options()).unwrap();
+        assert_eq!(*loaded.plan.first(), from_text, "{}", loaded.text);
+    }
+}
+
+#[test]
+fn a_problem_quotes_the_edit_that_has_it() {
+    let mut document: Document = "[network]\nchain = 'devnode'\nvalidators = 4".parse().unwrap();
+    document.set(&["prepare", "disks"], vec!["validator-0", "nobody"]);
+    let errors = document.to_plan("the session", &options()).unwrap_err();
+    let problem = &errors.problems()[0];
+    let (name, text) = errors.file_of(problem);
+    assert_eq!((name, &text[problem.span.clone()]), ("the session", "\"nobody\""));
 }

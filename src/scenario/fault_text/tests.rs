@@ -5,6 +5,7 @@ use trialnet_chains::BUILTIN;
 use super::*;
 use crate::fault_type::SharedKeys;
 use crate::raw;
+use crate::step::{FaultSpec, StepSpec};
 
 fn only_fault(plan: &Plan) -> Fault {
     plan.faults().next().unwrap().1.clone()
@@ -41,9 +42,10 @@ fn faults_that_can_be_scheduled_are_written_back_unchanged() {
             continue;
         }
         for fault in smaller_faults(&plan, &fault).into_iter().chain([fault]) {
-            let written = write_fault(&plan, &fault).unwrap_or_else(|| panic!("cannot write {fault:?}"));
+            let spec = FaultSpec::of(&plan, &fault).unwrap_or_else(|| panic!("cannot write {fault:?}"));
+            let written = StepSpec::new(spec.clone()).to_string();
             let again = only_fault(&plan_step(&written, &BUILTIN));
-            assert_eq!(write_fault(&plan, &again).as_ref(), Some(&written));
+            assert_eq!(FaultSpec::of(&plan, &again), Some(spec));
             assert_eq!(plan.affected_nodes(&again), plan.affected_nodes(&fault), "{written}");
             assert_eq!(
                 (again.targets, again.duration),

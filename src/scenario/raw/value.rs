@@ -1,12 +1,17 @@
 //! Parses individual values: strings, numbers, durations, lists, maps, and values with several possible types.
 
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
 use serde_json::{Value, json};
+use toml::Spanned;
 use toml::de::{DeInteger, DeValue};
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::number::would_round;
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::record::load::Threshold;
+use trialnet_model::sync::lock;
 
 use super::read::{At, Input, Read};
 use super::table::Definitions;
@@ -172,7 +177,7 @@ impl Read for Ms {
     }
 }
 
-fn parse_duration(text: &str) -> Result<Ms, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Ms, String> {
     let duration = trialnet_model::duration::parse(text).map_err(|error| error.to_string())?;
     if duration.subsec_nanos() % 1_000_000 != 0 {
         return Err("must be a whole number of milliseconds".into());
@@ -417,9 +422,21 @@ pub(crate) fn to_json(value: &DeValue<'_>) -> Value {
     }
 }
 
+/// Returns the TOML number with these `digits`, or a string if TOML has no such number.
+pub(crate) fn to_number(digits: &str) -> DeValue<'static> {
+    // Only the parser can create a number, which borrows its text. Each text is kept once for the whole process.
+    static TEXTS: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let mut texts = lock(&TEXTS);
+    let text = match texts.get(digits) {
+        Some(known) => *known,
+        None => &*digits.to_owned().leak(),
+    };
+    texts.insert(text);
+    DeValue::parse(text).map_or(DeValue::String(text.into()), Spanned::into_inner)
+}
+
 /// Writes a duration exactly, in the scenario syntax and without quotes.
-#[must_use]
-pub fn write_duration(time: Ms) -> String {
+pub(crate) fn write_duration(time: Ms) -> String {
     if time.0.is_multiple_of(1000) {
         format!("{}s", time.0 / 1000)
     } else {

@@ -39,17 +39,12 @@ pub struct PreparedNodes {
 pub(super) struct Settings(Document);
 
 impl Settings {
-    /// Splits the text of a scenario. Text that is not TOML gives empty parts.
-    pub(super) fn split(text: &str) -> (Self, Vec<StepText>) {
-        let mut document: Document = text.parse().unwrap_or_default();
-        let steps = document.take_steps().into_iter().map(StepText::new).collect();
-        (Self(document), steps)
-    }
-
     /// Splits the scenario of one run, and writes down everything that would change with other steps or in another
     /// directory: the seed, the matrix values, the default IDs and the resources that the steps need.
     pub(super) fn of_run(loaded: &LoadedScenario) -> (Self, Vec<StepText>) {
-        let (mut settings, mut steps) = Self::split(&loaded.text);
+        let mut document: Document = loaded.text.parse().unwrap_or_default();
+        let mut steps: Vec<_> = document.take_steps().into_iter().map(StepText::new).collect();
+        let mut settings = Self(document);
         for (index, step) in steps.iter_mut().enumerate() {
             if step.action_with_id().is_some() {
                 step.set_default("id", format!("step-{}", index + 1));
@@ -68,13 +63,13 @@ impl Settings {
         (settings, steps)
     }
 
-    /// Returns the text of a scenario with these settings, which ends with the body of the last step.
-    pub(super) fn join<'a>(&self, steps: impl IntoIterator<Item = &'a StepText>) -> String {
+    /// Returns the scenario with these settings and `steps`.
+    pub(super) fn join(&self, steps: &[StepText]) -> Document {
         let mut document = self.0.clone();
         for step in steps {
-            document.push_step(&step.to_string());
+            document.push_step_keys(step.to_table());
         }
-        document.to_string()
+        document
     }
 
     /// Returns the directory in which commands run, and from which the paths in sent steps are resolved.
@@ -89,11 +84,6 @@ impl Settings {
         let mut settings = self.clone();
         settings.0.set(&["timeouts", "run"], limit.to_string());
         settings
-    }
-
-    /// Declares that steps may be sent, so that the scenario's own need not be complete.
-    pub(super) fn allow_more_steps(&mut self) {
-        self.0.create_table(&["prepare"]);
     }
 
     /// Removes the other sources of faults and transactions from the network of `plan`, and prepares it for sent steps.

@@ -1,13 +1,12 @@
 //! The text of one step of a script.
 
-use std::fmt;
 use std::path::Path;
 
 use toml_edit::{Array, DocumentMut, InlineTable, Item, Table, Value, value};
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
-use crate::document::STEP_HEADER;
+use crate::step::{ActionSpec, StepSpec};
 use crate::validate::steps::keys::COMMON_KEYS;
 use crate::{paths, raw};
 
@@ -26,34 +25,50 @@ const ACTIONS_WITHOUT_ID: [&str; 9] = [
 /// The actions that accept `continue`.
 const ACTIONS_THAT_CONTINUE: [&str; 4] = ["expect", "run", "upgrade", "rollback"];
 
-/// The text of one step.
+/// One step, with the text and the comments that it was written with.
 #[derive(Clone, Debug)]
 pub(super) struct StepText {
-    /// The lines with the keys that trialnet has added.
-    added: String,
-    /// The lines as they were written, without table headers.
+    /// The keys that trialnet has added.
+    added: Table,
+    /// The keys as they were written, without table headers.
+    written: Table,
+    /// The text of `written`.
     body: String,
-    /// All keys, written or added.
-    keys: Table,
 }
 
 impl StepText {
     /// Reads a step that is valid TOML, and resolves its relative paths from `directory`.
     pub(super) fn parse(text: &str, directory: &Path) -> Self {
-        let mut step = Self::new(text.parse::<DocumentMut>().unwrap_or_default().into_table());
-        if let Some(resolved) = paths::resolve_values(&format!("{STEP_HEADER}{}", step.body), directory) {
-            resolved[STEP_HEADER.len()..].clone_into(&mut step.body);
-        }
-        step
+        let resolved = paths::write_absolute_paths(text, "steps", directory);
+        Self::new(resolved.parse::<DocumentMut>().unwrap_or_default().into_table())
     }
 
-    pub(super) fn new(mut keys: Table) -> Self {
-        remove_headers(&mut keys);
+    pub(super) fn new(mut written: Table) -> Self {
+        remove_headers(&mut written);
         Self {
-            added: String::new(),
-            body: keys.to_string().trim().to_owned(),
-            keys,
+            added: Table::new(),
+            body: written.to_string().trim().to_owned(),
+            written,
         }
+    }
+
+    pub(super) fn added_keys(&self) -> &Table {
+        &self.added
+    }
+
+    /// Returns the added keys, followed by the written ones.
+    pub(super) fn to_table(&self) -> Table {
+        let mut keys = self.added.clone();
+        for (name, item) in &self.written {
+            // The comments above a line belong to its key.
+            let key = self.written.key(name).expect("the table has this key");
+            keys.insert_formatted(key, item.clone());
+        }
+        keys
+    }
+
+    fn has(&self, key: &str) -> bool {
+        self.added.contains_key(key) || self.written.contains_key(key)
     }
 
     pub(super) fn body(&self) -> &str {
@@ -61,33 +76,32 @@ impl StepText {
     }
 
     pub(super) fn id(&self) -> Option<&str> {
-        self.keys.get("id")?.as_str()
+        self.added.get("id").or(self.written.get("id"))?.as_str()
     }
 
     /// Returns the key of the step's action, if a step with that action always has an ID.
     pub(super) fn action_with_id(&self) -> Option<&str> {
-        let mut own = raw::keys_of::<raw::Step>()
-            .into_iter()
-            .filter(|key| self.keys.contains_key(key));
+        let mut own = raw::keys_of::<raw::Step>().into_iter().filter(|key| self.has(key));
         own.find(|key| !COMMON_KEYS.contains(key) && !ACTIONS_WITHOUT_ID.contains(key))
     }
 
     /// Adds a key unless the step has it. Returns whether it was added.
     pub(super) fn set_default(&mut self, key: &str, default: impl Into<Value>) -> bool {
-        if self.keys.contains_key(key) {
+        if self.has(key) {
             return false;
         }
-        let default = default.into();
-        self.added = format!("{}{key} = {default}\n", self.added);
-        self.keys.insert(key, value(default));
+        self.added.insert(key, value(default));
         true
     }
 
     /// Makes the step, and thereby all later ones, begin after `delay`. Returns `false` if the step cannot express
     /// that.
     pub(super) fn delay(&mut self, delay: Ms) -> bool {
-        let can_delay = !self.keys.contains_key("background") && !self.keys.contains_key("join");
-        can_delay && self.set_default("when", InlineTable::from_iter([("after", delay.to_string())]))
+        let can_delay = !self.has("background") && !self.has("join");
+        if !can_delay {
+            return false;
+        }
+        self.set_default("when", InlineTable::from_iter([("after", delay.to_string())]))
     }
 
     pub(super) fn wait(time: Ms) -> Self {
@@ -95,13 +109,13 @@ impl StepText {
     }
 
     pub(super) fn heal(fault: &str, network: Option<&str>) -> Self {
-        let mut keys = Table::from_iter(network.map(|name| ("network", name)));
-        keys["heal"] = value(Array::from_iter([fault]));
-        Self::new(keys)
+        let mut step = StepSpec::new(ActionSpec::Heal(vec![fault.to_owned()]));
+        step.network = network.map(str::to_owned);
+        Self::new(step.to_table())
     }
 
     pub(super) fn heals(&self, fault: &str) -> bool {
-        self.keys.contains_key("heal") && self.refers_to(fault)
+        self.has("heal") && self.refers_to(fault)
     }
 
     /// Returns whether the step has the string `id`, or the selector `@id`.
@@ -111,9 +125,7 @@ impl StepText {
 
     /// Returns whether validation chooses or checks the step's nodes according to the active faults.
     pub(super) fn selects_targets(&self) -> bool {
-        !["expect", "wait", "heal", "join"]
-            .iter()
-            .any(|action| self.keys.contains_key(action))
+        !["expect", "wait", "heal", "join"].iter().any(|action| self.has(action))
     }
 
     pub(super) fn without_quorum_errors(&self) -> Self {
@@ -126,18 +138,9 @@ impl StepText {
     }
 
     pub(super) fn continue_on_failure(&mut self) {
-        if ACTIONS_THAT_CONTINUE
-            .iter()
-            .any(|action| self.keys.contains_key(action))
-        {
+        if ACTIONS_THAT_CONTINUE.iter().any(|action| self.has(action)) {
             self.set_default("continue", true);
         }
-    }
-}
-
-impl fmt::Display for StepText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.added, self.body)
     }
 }
 

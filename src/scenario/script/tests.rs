@@ -3,8 +3,8 @@ use std::assert_matches;
 use trialnet_model::{Action, StartCondition};
 
 use super::*;
-use crate::RenderStyle;
 use crate::validate::tests::options;
+use crate::{RenderStyle, load_all_text};
 
 const KILL: &str = "kill = { nodes = [\"validator-0\"] }";
 const TWIN: &str = "twin = { nodes = [\"validator-0\"], unsafe_double_sign = true }";

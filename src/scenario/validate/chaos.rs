@@ -18,11 +18,13 @@ use super::steps::timeline::Timeline;
 use super::values::MAX_DURATION;
 use crate::chaos;
 use crate::chaos::{Budget, Drawn, Generated, MAX_KUBELET_RESTARTS, ScheduleParams};
+use crate::compose::listing::Listing;
 use crate::diag::{Problem, Span, did_you_mean};
 use crate::fault_type::FaultType;
 use crate::fault_type::{AnyFault, ParsedFault};
 use crate::raw::{self, At, OptionalKey as _, write_duration};
 use crate::source::Source;
+use crate::step::{FaultSpec, ScheduledSpec};
 
 const DEFAULT_LATENCY: (Ms, Ms) = (Ms(20), Ms(200));
 const DEFAULT_PERCENT: (u64, u64) = (5, 20);
@@ -150,8 +152,9 @@ fn generated_schedule(
     (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
     draw.kinds = weighted_kinds(ctx, timeline, raw, &draw, out)?;
     warn_of_unused_keys(raw, &draw, out);
-    let schedule = chaos::generate_schedule(ctx.plan, &draw, |id, text| {
-        validate_generated(ctx, timeline, id, text, out).ok()
+    let schedule = chaos::generate_schedule(ctx.plan, &draw, |id, fault| {
+        // The generator then tries other targets, and a schedule with too few faults gets a warning.
+        validate_generated(ctx, timeline, id, fault, out).ok()
     });
     if !schedule.faults.is_empty() {
         warn_of_missing_faults(ctx.plan, raw, &draw, &schedule, out);
@@ -243,18 +246,28 @@ fn warn_of_unused_kinds(
     out.warn(Problem::new(code::CHAOS, at, message).label("unused kinds").help(help));
 }
 
-/// Validates the TOML `text` of a generated fault. The problems have no valid location, so they are not reported.
+/// Validates a generated fault. The problems have no location in the scenario, so they are not reported.
 fn validate_generated(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     id: &str,
-    text: &str,
+    fault: FaultSpec,
     out: &Reporter<'_>,
 ) -> Result<Fault, Vec<Problem>> {
-    let source = Source::new("a generated fault", &format!("at = \"0s\"\nid = \"{id}\"\n{text}"));
+    let spec = ScheduledSpec {
+        at: Ms(0),
+        id: id.to_owned(),
+        fault,
+    };
+    let source = Source::new("the chaos schedule", "");
+    let mut listing = Listing::after(&source);
+    let keys = listing.add_table(&spec.to_table());
+    listing.include_in(&source, "a generated fault");
     let mut problems = Vec::new();
-    let entry = raw::parse_document(source.text(), &mut problems).and_then(|root| raw::read(root, &mut problems));
-    let entry = At::new(&(0..0), entry.ok_or(problems)?);
+    let entry = match raw::read(keys.into_inner(), &mut problems) {
+        Some(entry) if problems.is_empty() => At::new(&(0..0), entry),
+        _ => return Err(problems),
+    };
     let mut unreported = Reporter::new(&source, out.options);
     let scheduled = validate_scheduled_fault(ctx, timeline, 0, &entry, &mut unreported);
     scheduled
@@ -392,13 +405,15 @@ fn find_unsupported(
     let drawn = Drawn::new(ctx.plan, draw, kind, &mut SeededRng::new(0, kind));
     let mut one_per_group = draw.nodes.clone();
     one_per_group.dedup_by_key(|node| &ctx.plan.network.nodes[*node].group);
-    let validate =
-        |node| validate_generated(ctx, timeline, "chaos", &drawn.to_toml(ctx.plan, &[node].into()), out).err();
-    one_per_group
-        .into_iter()
-        .filter_map(validate)
-        .flatten()
-        .find(|problem| problem.code == code::UNSUPPORTED)
+    for node in one_per_group {
+        let fault = drawn.aim(ctx.plan, &[node].into());
+        if let Err(problems) = validate_generated(ctx, timeline, "chaos", fault, out)
+            && let Some(problem) = problems.into_iter().find(|problem| problem.code == code::UNSUPPORTED)
+        {
+            return Some(problem);
+        }
+    }
+    None
 }
 
 /// Validates `chaos.budget`. Its default, "f", allows as many concurrent targets as consensus tolerates.

@@ -57,7 +57,7 @@ fn include_within<'a>(path: &At<String>, limit: u64, out: &mut Reporter<'a>) -> 
         }
         _ => "a relative path starts at the directory of the file that contains it",
     };
-    let message = format!("cannot read {}: {error}", resolved.display());
+    let message = format!("cannot read {}: {error}", out.source.shown(&resolved).display());
     out.reject(code::UNREADABLE, &path.at, message, "unreadable", help)
 }
 

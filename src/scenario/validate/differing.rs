@@ -1,14 +1,13 @@
-//! Validates `differing`, and writes the steps that give its nodes another history. [`raw::add_differing_groups`] has
+//! Validates `differing`, and generates the steps that give its nodes another history. [`raw::add_differing_groups`] has
 //! added the nodes.
 
 use std::collections::BTreeSet;
 
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
 use trialnet_chain::definition::differing::has_local_settings;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::inputs::{Difference, OperationKind};
+use trialnet_model::plan::upgrade::Strategy;
 use trialnet_model::{Action, Chaos, FaultDuration, Ms, NodeName, Plan, ScheduledFault, Step, Window};
 
 use super::needs::require_of_network;
@@ -18,11 +17,14 @@ use super::steps::context::StepContext;
 use super::steps::generated::can_generate;
 use super::steps::is_healable;
 use super::steps::timeline::Timeline;
+use crate::compose::listing::Listing;
 use crate::diag::Span;
-use crate::raw::{self, At, Differences, write_duration};
+use crate::fault_type::FaultType;
+use crate::raw::{self, At, Differences};
+use crate::step::{ActionSpec, ExpectSpec, FaultDraft, GateSpec, StepSpec, UpgradeSpec};
 
 /// How many blocks the restarted node must execute.
-const BLOCKS_AFTER_RESTART: u64 = 15;
+const BLOCKS_AFTER_RESTART: u32 = 15;
 
 /// Returns the ways in which the nodes of the network differ.
 pub(super) fn validate_differences(
@@ -84,96 +86,115 @@ pub(super) fn closing_steps(
     chaos: Option<&Chaos>,
     key: &Span,
     out: &mut Reporter<'_>,
-) -> Vec<String> {
-    let ends_by_itself = |step: &&Step| match &step.action {
-        Action::Load(load) => load.duration.is_some(),
-        Action::Expect(expect) => expect.window != Window::Never,
-        _ => true,
-    };
+) -> Vec<StepSpec> {
     let mut steps = Vec::new();
-    for step in ctx.unjoined_steps().filter(ends_by_itself) {
+    for step in ctx.unjoined_steps().filter(|step| ends_by_itself(step)) {
         if let Some(id) = &step.id {
-            steps.push(format!("join.id = {id:?}"));
+            steps.push(StepSpec::new(ActionSpec::Join { id: id.clone() }));
         } else {
             let message = format!("the nodes get another history after step {} has ended", step.index + 1);
             out.report(code::BACKGROUND, key, message, "waits for it", "give that step an `id`");
         }
     }
     let scheduled = chaos.iter().flat_map(|chaos| &chaos.schedule);
-    let end_of = |scheduled: &ScheduledFault| match scheduled.fault.duration {
-        FaultDuration::For(time) => scheduled.at + time,
-        _ => scheduled.at,
-    };
-    if let Some(end) = scheduled.map(end_of).max().filter(|end| *end > timeline.elapsed) {
-        let time = write_duration(end.since(timeline.elapsed));
-        steps.push(format!("name = 'wait for the end of the chaos'\nwait = {time:?}"));
+    if let Some(end) = scheduled.map(end_of).max()
+        && end > timeline.elapsed
+    {
+        let wait = StepSpec::new(ActionSpec::Wait(end.since(timeline.elapsed)));
+        steps.push(wait.with_name("wait for the end of the chaos"));
     }
     if timeline.unhealed_faults().any(is_healable) {
-        steps.push("heal = 'all'".to_owned());
+        steps.push(StepSpec::new(ActionSpec::Heal(vec!["all".to_owned()])));
     }
     steps
 }
 
-/// Returns the steps that follow those of the scenario's `plan`, each with the location `span`. They begin with the
-/// steps `first`. The scenario's steps take at least the time `elapsed`.
-pub(super) fn history_steps(plan: &Plan, first: Vec<String>, elapsed: Ms, span: &Span) -> Vec<At<raw::Step>> {
-    let nodes_of = |difference| -> Vec<&NodeName> {
-        let nodes = plan.network.differing_nodes(difference);
-        nodes.map(|node| &node.name).collect()
-    };
-    // A node executes blocks faster than the chain has made them.
-    let within = write_duration(plan.timeouts.start + elapsed.min(plan.timeouts.run.since(elapsed)));
-    let catch_up = |nodes: &[&NodeName], name: &str| {
-        let name = format!("{} {name}", nodes[0]);
-        format!("name = {name:?}\nexpect.lag = {{ nodes = {nodes:?}, at_most = 2, within = {within:?} }}")
-    };
-    let mut steps = first;
-    if let nodes @ [_, ..] = &nodes_of(Difference::Restart)[..] {
-        steps.push(format!("restart.nodes = {nodes:?}"));
-        if plan.network.stored_definition().is_none_or(|chain| !chain.on_demand) {
-            steps.push(format!("expect.progress.blocks = {BLOCKS_AFTER_RESTART}"));
-        }
+fn ends_by_itself(step: &Step) -> bool {
+    match &step.action {
+        Action::Load(load) => load.duration.is_some(),
+        Action::Expect(expect) => expect.window != Window::Never,
+        _ => true,
     }
-    if let nodes @ [_, ..] = &nodes_of(Difference::Replay)[..] {
-        steps.push(format!("start.nodes = {nodes:?}"));
-        for (_, upgrade) in plan.upgrades() {
-            if let Some(proposal) = &upgrade.proposal {
-                let (to, name) = (&upgrade.to, &proposal.plan);
-                let keys = format!("nodes = {nodes:?}, to = {to:?}, strategy = 'at-height', plan = {name:?}");
-                steps.push(format!("upgrade = {{ {keys}, gate.within = {within:?} }}"));
-            }
-        }
-        steps.push(catch_up(nodes, "replays the chain from its genesis"));
-    }
-    if let nodes @ [_, ..] = &nodes_of(Difference::StateSync)[..] {
-        steps.push(format!("start.nodes = {nodes:?}"));
-        steps.push(catch_up(nodes, "catches up from a state snapshot"));
-    }
-    let parse = |text: &String| {
-        let mut keys = DeTable::parse(text).ok()?.into_inner();
-        relocate(&mut keys, span);
-        Some(At::new(span, raw::read(keys, &mut Vec::new())?))
-    };
-    steps.iter().filter_map(parse).collect()
 }
 
-/// Gives every key and value of `table` the location `span`.
-fn relocate(table: &mut DeTable<'_>, span: &Span) {
-    fn relocate_value<'i>(value: Spanned<DeValue<'i>>, span: &Span) -> Spanned<DeValue<'i>> {
-        let mut value = value.into_inner();
-        match &mut value {
-            DeValue::Table(table) => relocate(table, span),
-            DeValue::Array(list) => *list = list.iter().map(|item| relocate_value(item.clone(), span)).collect(),
-            _ => {}
+fn end_of(scheduled: &ScheduledFault) -> Ms {
+    match scheduled.fault.duration {
+        FaultDuration::For(time) => scheduled.at + time,
+        _ => scheduled.at,
+    }
+}
+
+/// Returns the steps that give the differing nodes of `plan` their history. The earlier steps take at least the time
+/// `elapsed`.
+pub(super) fn history_steps(plan: &Plan, elapsed: Ms) -> Vec<StepSpec> {
+    // A node executes blocks faster than the chain has made them.
+    let within = plan.timeouts.start + elapsed.min(plan.timeouts.run.since(elapsed));
+    let mut steps = Vec::new();
+
+    let restarted = names_of(plan, Difference::Restart);
+    if !restarted.is_empty() {
+        let restart = FaultType::find("restart").expect("the fault is registered");
+        steps.push(StepSpec::new(FaultDraft::new(restart).on_nodes(&restarted)));
+        if plan.network.stored_definition().is_none_or(|chain| !chain.on_demand) {
+            steps.push(StepSpec::new(ExpectSpec::Progress {
+                blocks: BLOCKS_AFTER_RESTART,
+                within: None,
+            }));
         }
-        Spanned::new(span.clone(), value)
     }
-    for (key, value) in std::mem::take(table) {
-        table.insert(
-            Spanned::new(span.clone(), key.into_inner()),
-            relocate_value(value, span),
-        );
+
+    let replaying = names_of(plan, Difference::Replay);
+    if !replaying.is_empty() {
+        steps.push(start(&replaying));
+        // A replay halts at the height of each governance plan, as the chain did.
+        for (_, upgrade) in plan.upgrades() {
+            let Some(proposal) = &upgrade.proposal else { continue };
+            steps.push(StepSpec::new(UpgradeSpec {
+                to: upgrade.to.clone(),
+                nodes: replaying.clone(),
+                strategy: Some(Strategy::AtHeight),
+                height: None,
+                plan: Some(proposal.plan.clone()),
+                gate: Some(GateSpec { within }),
+            }));
+        }
+        steps.push(catch_up(&replaying, "replays the chain from its genesis", within));
     }
+
+    let syncing = names_of(plan, Difference::StateSync);
+    if !syncing.is_empty() {
+        steps.push(start(&syncing));
+        steps.push(catch_up(&syncing, "catches up from a state snapshot", within));
+    }
+    steps
+}
+
+fn names_of(plan: &Plan, difference: Difference) -> Vec<NodeName> {
+    let nodes = plan.network.differing_nodes(difference);
+    nodes.map(|node| node.name.clone()).collect()
+}
+
+fn start(nodes: &[NodeName]) -> StepSpec {
+    StepSpec::new(ActionSpec::Start { nodes: nodes.to_vec() })
+}
+
+/// Returns the step that waits until `nodes` have caught up. Its name says that the first of them does `activity`.
+fn catch_up(nodes: &[NodeName], activity: &str, within: Ms) -> StepSpec {
+    let lag = ExpectSpec::Lag {
+        nodes: nodes.to_vec(),
+        at_most: 2,
+        within,
+    };
+    StepSpec::new(lag).with_name(&format!("{} {activity}", nodes[0]))
+}
+
+/// Returns the keys of a generated step, each with the location `span`. Reports those that the language rejects.
+pub(super) fn read_step(step: &StepSpec, span: &Span, out: &mut Reporter<'_>) -> At<raw::Step> {
+    let keys = Listing::at(span).add_table(&step.to_table());
+    let mut problems = Vec::new();
+    let table = raw::read(keys.into_inner(), &mut problems);
+    out.add_parse_errors(problems);
+    At::new(span, table.unwrap_or_default())
 }
 
 #[cfg(test)]

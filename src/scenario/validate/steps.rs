@@ -43,7 +43,7 @@ use self::timeline::Timeline;
 use self::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
 use self::upgrade::{validate_rollback, validate_upgrade};
 use super::chaos::validate_chaos;
-use super::differing::{closing_steps, history_steps};
+use super::differing::{closing_steps, history_steps, read_step};
 use super::needs::{require_of_network, require_of_nodes};
 use super::network::kubernetes::validate_api_outage;
 use super::network::step_prerequisites::{prepare_for_step, prepare_for_upgrades};
@@ -86,8 +86,10 @@ pub(super) fn validate_steps<'a>(
         let mut ignored = Reporter::new(out.source, out.options);
         let chaos = (raw.chaos.as_ref()).and_then(|chaos| validate_chaos(&steps, chaos, &mut ignored));
         let ctx = steps.context(tables.len(), "differing", &key.key);
-        let first = closing_steps(&ctx, &timeline, chaos.as_ref(), &key.key, out);
-        for (index, table) in (tables.len()..).zip(history_steps(&steps.net.plan, first, timeline.elapsed, &key.key)) {
+        let mut generated = closing_steps(&ctx, &timeline, chaos.as_ref(), &key.key, out);
+        generated.extend(history_steps(&steps.net.plan, timeline.elapsed));
+        for (index, step) in (tables.len()..).zip(&generated) {
+            let table = read_step(step, &key.key, out);
             add_step(&mut steps, &mut timeline, (index, &table), false, out);
         }
     }

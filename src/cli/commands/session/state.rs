@@ -11,7 +11,7 @@ use trialnet_report::exit;
 use trialnet_report::run_dir::relative_path;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::document::{Document, network_path};
-use trialnet_scenario::{Diagnostics, LoadedScenario, load_all_text};
+use trialnet_scenario::{Diagnostics, LoadedScenario};
 use trialnet_state::{Manifest, StateDir, check_saved_homes};
 
 use crate::commands::scenarios::reject_scenario;
@@ -66,10 +66,8 @@ fn load_with_data(
     }
     document.set_seed(seed);
     let options = run::options(session.plan.backend(), Some(seed));
-    let runs = load_all_text("the session", &document.to_string(), &options);
-    Ok(runs
-        .map_err(|errors| reject_mismatch(&errors, root, ui))?
-        .swap_remove(0))
+    let loaded = document.load("the session", &options);
+    loaded.map_err(|errors| reject_mismatch(&errors, root, ui))
 }
 
 /// Returns `session` with its networks in the state directory `root`, continuing those that it already has.

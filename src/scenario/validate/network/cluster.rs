@@ -1,7 +1,5 @@
 //! Merges a cluster file into `[backend.kubernetes]`, and checks the settings that depend on all networks.
 
-use std::path::Path;
-
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
@@ -16,19 +14,9 @@ use crate::source::Source;
 use crate::validate::component::include_file;
 use crate::validate::reporter::Reporter;
 
-fn find_cluster_file(root: &DeTable<'_>) -> Option<At<String>> {
+pub(crate) fn find_cluster_file(root: &DeTable<'_>) -> Option<At<String>> {
     let path = root.get("cluster")?.get_ref().get("file")?;
     Some(At::new(&path.span(), path.get_ref().as_str()?.to_owned()))
-}
-
-/// Sets `cluster.file` in the text of a valid scenario. Line numbers are preserved.
-pub(crate) fn set_cluster_file(text: &str, file: &Path) -> String {
-    let quoted = toml::Value::from(file.display().to_string());
-    let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
-    match find_cluster_file(&root) {
-        Some(old) => format!("{}{quoted}{}", &text[..old.at.start], &text[old.at.end..]),
-        None => format!("{text}\n[cluster]\nfile = {quoted}\n"),
-    }
 }
 
 /// Moves the keys of the scenario's cluster file, if it has one, into its `[backend.kubernetes]`.

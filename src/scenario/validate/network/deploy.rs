@@ -97,7 +97,8 @@ fn locate_chart(chart: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
     }
     let path = resolve_path(chart, out);
     if !path.is_file() && !path.join("Chart.yaml").is_file() {
-        let message = format!("{} is neither a chart archive nor has a Chart.yaml", path.display());
+        let shown = out.source.shown(&path);
+        let message = format!("{} is neither a chart archive nor has a Chart.yaml", shown.display());
         let help = "a relative path starts at the directory of the file that contains it";
         return out.reject(code::UNREADABLE, &chart.at, message, "not a chart", help);
     }

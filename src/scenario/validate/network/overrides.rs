@@ -178,7 +178,8 @@ fn import_genesis(
 }
 
 fn report_genesis_file(from: &At<String>, reason: &str, out: &mut Reporter<'_>) {
-    let message = format!("cannot use the genesis {}: {reason}", resolve_path(from, out).display());
+    let shown = out.source.shown(&resolve_path(from, out));
+    let message = format!("cannot use the genesis {}: {reason}", shown.display());
     let help = "`trialnet explain scenario/genesis` describes the files that each chain accepts";
     out.report(code::GENESIS, &from.at, message, "this file", help);
 }

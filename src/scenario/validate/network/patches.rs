@@ -129,9 +129,10 @@ fn report_unmatched(span: &Span, message: String, help: String, out: &mut Report
     let problem = Problem::new(code::OBJECT_PATCH, span, message)
         .label("matches nothing")
         .help(help);
-    match out.source.file_at(span).start {
-        0 => out.push(problem),
-        _ => out.warn(problem),
+    if out.source.file_at(span).is_scenario {
+        out.push(problem);
+    } else {
+        out.warn(problem);
     }
 }
 

@@ -1,6 +1,6 @@
 use trialnet_model::{BackendKind, Kubernetes};
 
-use crate::{Diagnostics, LoadedScenario, Options, RenderStyle, is_cluster_file, load_all_text, with_cluster_file};
+use crate::{Diagnostics, Inputs, LoadedScenario, Options, RenderStyle, is_cluster_file, load_text_with};
 
 const OPTIONS: Options = Options {
     seed: Some(1),
@@ -13,8 +13,11 @@ fn load(tables: &str, cluster_file: &str) -> Result<LoadedScenario, Diagnostics>
     let file = tempfile::Builder::new().suffix("-cluster.toml").tempfile().unwrap();
     std::fs::write(&file, cluster_file).unwrap();
     let text = format!("format = 2\nname = 'a'\n{tables}\n[[steps]]\nwait = '1s'\n");
-    let runs = load_all_text("a.toml", &text, &OPTIONS)?;
-    Ok(with_cluster_file("a.toml", &runs, file.path(), &OPTIONS)?.remove(0))
+    let inputs = Inputs {
+        cluster_file: Some(file.path().to_owned()),
+        ..Inputs::default()
+    };
+    Ok(load_text_with("a.toml", &text, &inputs, &OPTIONS)?.remove(0))
 }
 
 fn settings(loaded: &LoadedScenario, network: usize) -> &Kubernetes {
