@@ -137,7 +137,7 @@ pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 /// }
 /// ```
 pub mod chain {
-    pub use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
+    pub use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
         ConfigProblem, Configuration, Contracts, EmptyBlocks, GenesisReports, Governance, HOME, Ibc, Jailing,

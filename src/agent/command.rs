@@ -59,7 +59,10 @@ impl Command {
             Self::Shim(args) => shim::run(args),
             #[cfg(target_os = "linux")]
             Self::ServeDisk(args) => crate::data::disk::server::run(&args),
-            Self::Stress(args) => stress::run(&args),
+            Self::Stress(args) => match &args.within {
+                Some(container) => node_agent::stress_container(container, args.cpu),
+                None => stress::run(&args),
+            },
             Self::RunTask(args) => runner::run(&args),
             Self::NodeAgent(args) => node_agent::run(&args, node_agent::protocol::PORT),
             Self::Relay(args) => run_until_terminated(relay::serve(&args)),

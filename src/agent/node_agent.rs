@@ -26,8 +26,6 @@ mod nft;
 #[cfg(target_os = "linux")]
 mod pause;
 #[cfg(target_os = "linux")]
-pub(crate) mod pods;
-#[cfg(target_os = "linux")]
 mod probes;
 pub mod protocol;
 #[cfg(target_os = "linux")]
@@ -65,7 +63,7 @@ pub fn run(args: &AgentArgs, port: u16) -> ExitCode {
 }
 
 /// Runs `cpu` busy threads in a container on this cluster node, and returns when they exit.
-pub(super) fn stress_container(container: &str, cpu: u32) -> ExitCode {
+pub(crate) fn stress_container(container: &str, cpu: u32) -> ExitCode {
     #[cfg(target_os = "linux")]
     return stressors::run_in_container(container, cpu).unwrap_or_else(|error| {
         server::log(format_args!("cannot stress CPUs in container {container}: {error}"));

@@ -7,6 +7,8 @@ pub mod cpu_wait;
 pub mod launch;
 pub(crate) mod log_pipe;
 pub(crate) mod pipelines;
+#[cfg(target_os = "linux")]
+pub(crate) mod pods;
 pub mod process_group;
 pub mod process_table;
 pub(crate) mod secrets;

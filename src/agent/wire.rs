@@ -12,6 +12,7 @@ mod helper;
 mod server;
 #[cfg(test)]
 mod tests;
+pub mod token;
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};

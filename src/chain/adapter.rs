@@ -13,9 +13,12 @@ use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::{Ms, Network, Node, Plan, Role, Version};
 use trialnet_rpc::{ClientFactory, Connection, NodeClient};
 
-use crate::definition::topology;
-use crate::tx::workload::Workload;
-use crate::{ChainCapabilities, ChainError, ChainInfo, Configuration, ExternalKeys};
+use crate::adapter::capabilities::{ChainCapabilities, Configuration};
+use crate::adapter::info::ChainInfo;
+use crate::error::ChainError;
+use crate::keys::ExternalKeys;
+use crate::topology;
+use crate::workload::Workload;
 
 /// The output of the finished setup jobs, by name: `JOB`, or `JOB/NODE` if the job ran for each node.
 pub type JobOutputs = BTreeMap<String, JobOutput>;

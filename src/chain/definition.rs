@@ -1,18 +1,14 @@
 //! Renders the [`Definition`] of any chain into node specs and setup jobs.
 
-pub mod accounts;
 pub mod conversion;
 pub mod differing;
-pub mod genesis;
 pub mod host_files;
 mod jobs;
+mod objects;
 pub(crate) mod overrides;
-pub mod path;
 mod program;
-pub mod render;
 pub mod rlpx;
 pub mod service;
-pub mod topology;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,15 +16,20 @@ use std::path::Path;
 use serde_json::json;
 use trialnet_model::definition::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::definition::{self, Definition, FileSource, Handshake};
+use trialnet_model::fault::link::Handshakes;
 use trialnet_model::{Network, Node, Plan, Resources, Start};
 use trialnet_template::{OMIT, PLACEHOLDER, TemplateError, Variables};
 
 pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
+pub use self::objects::RenderedGroup;
 use self::program::resolve_component;
 pub(crate) use self::program::service_program;
+use crate::adapter::layout::{HOME, NodeLayout};
+use crate::adapter::{Chain, JobOutputs};
 use crate::definition::service::render_initial;
+use crate::error::ChainError;
+use crate::keys::{ExternalKeys, ValidatorKey};
 use crate::variables::NetworkVariables;
-use crate::{Chain, ChainError, ExternalKeys, HOME, Handshakes, JobOutputs, NodeLayout, ValidatorKey};
 
 /// The output of [`render_network`]: everything that is needed to start and probe the nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The chains that scenarios can name.
 
-use crate::Chain;
+use crate::adapter::Chain;
 
 /// A set of chains with distinct names.
 #[derive(Clone, Debug)]

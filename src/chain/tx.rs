@@ -2,7 +2,6 @@
 //! devnode.
 
 pub mod membership;
-pub mod workload;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -10,7 +9,9 @@ use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::{Action, Call, Load, Plan, Step, Tx, TxBody};
 
 use self::membership::power_tx;
-use crate::{Chain, ChainError, ExternalKeys};
+use crate::adapter::Chain;
+use crate::error::ChainError;
+use crate::keys::ExternalKeys;
 
 /// Encodes a `tx` step. `version` is the version of the receiving node.
 ///

@@ -1,7 +1,6 @@
 //! The template variables that describe a network. `docs/reference/templates.md` documents them.
 
 mod libp2p;
-mod objects;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -13,10 +12,11 @@ use trialnet_model::plan::service::Service;
 use trialnet_model::{Capability, Node, Plan};
 use trialnet_template::{PLACEHOLDER, SharedValue, TemplateError, Variables, tls};
 
-pub use self::objects::RenderedGroup;
-use crate::definition::render::{NETWORK_ID, network_id};
+use crate::accounts::describe_accounts;
+use crate::adapter::layout::{HOME, RPC};
+use crate::adapter::{Chain, ChainVariables};
 use crate::keys::{Key, Purpose, secp256k1, secret};
-use crate::{Chain, ChainVariables, HOME, RPC, chain_id, describe_accounts};
+use crate::network::{NETWORK_ID, chain_id, network_id};
 
 /// The template variables of a network and of each of its nodes.
 #[derive(Debug)]

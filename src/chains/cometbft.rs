@@ -23,15 +23,14 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
-use trialnet_chain::definition::genesis;
-use trialnet_chain::definition::render::{GENESIS_TIME, genesis_validators, json_file, node_settings};
 use trialnet_chain::keys::ed25519;
+use trialnet_chain::network::{GENESIS_TIME, genesis_validators, json_file, node_settings};
 use trialnet_chain::tx::membership::kvstore_tx;
-use trialnet_chain::tx::workload::Workload;
+use trialnet_chain::workload::Workload;
 use trialnet_chain::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, EmptyBlocks,
     ExternalKeys, JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, ReadyMadeHome, ValidatorKey,
-    chain_id,
+    chain_id, genesis,
 };
 use trialnet_model::definition::query::{Operation, Queries};
 use trialnet_model::definition::spec::Addresses;

@@ -38,16 +38,15 @@ use fee::{GasPrices, is_denom};
 use prost::Message as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use trialnet_chain::accounts::key_name;
 use trialnet_chain::config::ValueKind;
-use trialnet_chain::definition::accounts::key_name;
-use trialnet_chain::definition::genesis::PREFIX as GENESIS;
-use trialnet_chain::definition::path;
-use trialnet_chain::definition::path::PathError;
-use trialnet_chain::definition::render::{genesis_validators, json_file};
+use trialnet_chain::genesis::path::PathError;
+use trialnet_chain::genesis::{PREFIX as GENESIS, path};
 use trialnet_chain::keys::ed25519;
+use trialnet_chain::network::{genesis_validators, json_file};
 use trialnet_chain::tx::membership::has_action_id;
 use trialnet_chain::tx::sender;
-use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
+use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{
     Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, EmptyBlocks, Jailing, JobOutputs, MembershipMethod, PowerTransactions, ReadyMadeHome, SENDERS,
@@ -255,7 +254,7 @@ impl Configuration for CosmosSdk {
     }
 
     fn initial_height(&self, network: &Network) -> Option<u64> {
-        trialnet_chain::definition::genesis::initial_height(&network.config)
+        trialnet_chain::genesis::initial_height(&network.config)
     }
 
     fn empty_blocks(&self, plan: &Plan) -> Vec<EmptyBlocks> {

@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
-use trialnet_chain::definition::accounts::GENESIS_ALLOC;
-use trialnet_chain::tx::workload::Workload;
+use trialnet_chain::accounts::GENESIS_ALLOC;
+use trialnet_chain::workload::Workload;
 use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Transactions};
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Queries;

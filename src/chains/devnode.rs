@@ -9,13 +9,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use trialnet_chain::config::ValueKind::{AtLeast, Managed, Matching, Text};
 use trialnet_chain::config::{BLOCK_TIME, LISTENS, NODE_NAME, PEERS, ValueKind};
-use trialnet_chain::definition::render::{GENESIS_TIME, genesis_validators, json_file, node_settings};
-use trialnet_chain::definition::topology;
 use trialnet_chain::keys::{Key, Purpose, ed25519};
+use trialnet_chain::network::{GENESIS_TIME, genesis_validators, json_file, node_settings};
 use trialnet_chain::tx::membership::kvstore_tx;
 use trialnet_chain::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, JobOutputs,
-    MembershipMethod, PowerTransactions, ValidatorKey, chain_id,
+    MembershipMethod, PowerTransactions, ValidatorKey, chain_id, topology,
 };
 use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::Addresses;

@@ -1,30 +1,25 @@
-//! What all Ethereum networks share: funded accounts and signed transactions. Also the chains [`ProofOfStake`]
-//! and [`Clique`].
+//! What all Ethereum networks share: funded accounts and signed transactions.
 
-mod clique;
-pub(crate) mod keystore;
-mod pos;
 mod tx;
 
 use std::ops::RangeInclusive;
 
-pub(crate) use clique::Clique;
-pub(crate) use pos::ProofOfStake;
 use serde_json::{Value, json};
-use trialnet_chain::definition::accounts::{account_key, parse_wei};
-use trialnet_chain::definition::render::network_id;
+use trialnet_chain::accounts::{account_key, parse_wei};
 use trialnet_chain::keys::Purpose;
 use trialnet_chain::keys::secp256k1::{Key, keccak};
-use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances};
+use trialnet_chain::network::network_id;
 use trialnet_chain::tx::{funded_name, sender, senders};
+use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances};
 use trialnet_chain::{Accounts, Contracts, Transactions};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Call, Load, Plan};
 use trialnet_rpc::{BatchFuture, EthClient, Rpc, RpcFuture};
-use tx::Transaction;
+
+use self::tx::Transaction;
 
 /// The balance of each sender in the genesis, in wei: a million ether.
-const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
+pub(crate) const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
 
 /// The transactions, contracts and accounts of any Ethereum network whose genesis uses `genesis_alloc` and
 /// `network_id`.
@@ -126,13 +121,13 @@ fn account(plan: &Plan, name: &str) -> Key {
 }
 
 /// Returns the addresses that the `tx` and `load` steps send from.
-fn sender_addresses(plan: &Plan) -> impl Iterator<Item = String> {
+pub(crate) fn sender_addresses(plan: &Plan) -> impl Iterator<Item = String> {
     let plan = plan.genesis_plan();
     senders(plan).into_iter().map(|name| account(plan, &name).address())
 }
 
 /// Returns the key of the account that receives all transfers from the account `from`.
-fn receiver(plan: &Plan, from: &str) -> Key {
+pub(crate) fn receiver(plan: &Plan, from: &str) -> Key {
     account(plan, &format!("to {}", funded_name(plan, from)))
 }
 
@@ -159,7 +154,7 @@ fn transaction<'a>(plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]
 }
 
 /// Returns the address and the balance in wei of each of the scenario's accounts.
-fn account_balances(plan: &Plan) -> impl Iterator<Item = (String, u128)> {
+pub(crate) fn account_balances(plan: &Plan) -> impl Iterator<Item = (String, u128)> {
     let accounts = plan.network.overrides.accounts.iter();
     accounts.map(|(name, amount)| (account_key(plan, name).address(), parse_wei(amount).unwrap_or(BALANCE)))
 }

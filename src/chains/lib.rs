@@ -8,6 +8,8 @@ mod cosmos;
 mod declarative;
 mod devnode;
 mod ethereum;
+mod ethereum_clique;
+mod ethereum_pos;
 mod kvstore;
 mod registry;
 #[cfg(test)]

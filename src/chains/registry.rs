@@ -11,8 +11,8 @@ use trialnet_model::definition::Component;
 pub static BUILTIN: ChainSet = ChainSet::new(&[
     &crate::devnode::Devnode,
     &crate::cometbft::Cometbft,
-    &crate::ethereum::ProofOfStake,
-    &crate::ethereum::Clique,
+    &crate::ethereum_pos::ProofOfStake,
+    &crate::ethereum_clique::Clique,
     &crate::cosmos::CosmosSdk,
     &crate::declarative::CITA_CLOUD,
     &crate::declarative::CITA_CLOUD_RAFT,

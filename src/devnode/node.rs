@@ -42,8 +42,10 @@ use super::event::Event;
 use super::ledger::{Ledger, Wal};
 use super::misbehave::Misbehaviours;
 use super::net::{self, Identity, Link};
+use super::rpc;
 use super::types::{Address, Block, Hash, Height, address_of};
-use super::{Config, Error, Genesis, Home, rpc};
+use crate::error::Error;
+use crate::home::{Config, Genesis, Home};
 
 /// The interval between height announcements.
 const BEACON_INTERVAL: Duration = Duration::from_secs(1);
@@ -464,7 +466,7 @@ mod tests {
 
     #[test]
     fn a_dead_proposer_costs_less_than_a_second() {
-        let config = crate::tests::default_config();
+        let config = crate::home::tests::default_config();
         let timeouts = timeouts(&config);
         let cost = timeouts.propose + timeouts.precommit;
         assert!(

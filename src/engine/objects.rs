@@ -3,7 +3,8 @@
 use std::sync::Mutex;
 
 use itertools::Itertools as _;
-use trialnet_chain::variables::{NetworkVariables, RenderedGroup};
+use trialnet_chain::definition::RenderedGroup;
+use trialnet_chain::variables::NetworkVariables;
 use trialnet_chain::{Chain, JobOutputs};
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};

@@ -15,8 +15,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use trialnet_chain::Handshakes;
 use trialnet_model::error::InfraError;
+use trialnet_model::fault::link::Handshakes;
 use trialnet_model::record::FaultState;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{Ms, NodeName};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
 use trialnet_agent::registry::ClusterLocation;
-use trialnet_agent::supervise::protocol::token_digest;
+use trialnet_agent::wire::token::token_digest;
 use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Milestone;

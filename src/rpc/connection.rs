@@ -21,6 +21,7 @@ use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 use trialnet_tasks as tasks;
 
 use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
+use crate::error::MAX_BODY;
 use crate::grpc::Channel;
 use crate::json::{from_json, parse_responses, quote, request, truncate};
 use crate::tls::TlsPeer;
@@ -109,9 +110,6 @@ impl Received {
 
 /// An HTTP response: its status, its headers and trailers, and its body.
 type Fetched = (StatusCode, HeaderMap, Received);
-
-/// The maximum size of a response body, in bytes.
-pub const MAX_BODY: usize = 8 * 1024 * 1024;
 
 /// The least time for which a request waits for a port-forward to respond.
 const MIN_PORT_FORWARD_TIMEOUT: Ms = Ms::secs(2);

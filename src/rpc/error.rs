@@ -4,10 +4,13 @@ use std::fmt;
 
 use trialnet_model::record::RpcFailure;
 
-use crate::{MAX_BODY, json};
+use crate::json;
 
 /// The JSON-RPC 2.0 error code for a method that the server does not have.
 pub const METHOD_NOT_FOUND: i64 = -32601;
+
+/// The maximum size of a response body, in bytes.
+pub const MAX_BODY: usize = 8 * 1024 * 1024;
 
 /// The error of an RPC request: the node gave no valid response, or it responded with an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -25,8 +25,8 @@ use std::sync::Arc;
 
 pub use batch::BatchSize;
 pub use comet::CometClient;
-pub use connection::{Client, Connection, MAX_BODY, unix_http_client};
-pub use error::{METHOD_NOT_FOUND, RpcError};
+pub use connection::{Client, Connection, unix_http_client};
+pub use error::{MAX_BODY, METHOD_NOT_FOUND, RpcError};
 pub use eth::EthClient;
 pub use grpc::select_descriptors;
 pub use protocol::{CometOptions, Protocol};

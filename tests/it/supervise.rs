@@ -21,10 +21,10 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use trialnet_agent::net::proxy::SpecLink;
 use trialnet_agent::process::process_table;
-use trialnet_agent::supervise::protocol::{
-    Event, Hello, ProcessState, Spec, SpecFile, SpecLink, SupervisorRequest, token_digest,
-};
+use trialnet_agent::supervise::protocol::{Event, Hello, ProcessState, Spec, SpecFile, SupervisorRequest};
+use trialnet_agent::wire::token::token_digest;
 use trialnet_agent::wire::{self, Call, Message, Response, VERSION};
 use trialnet_agent::{INSTALL, SUPERVISE};
 use trialnet_model::Ms;

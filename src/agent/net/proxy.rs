@@ -37,7 +37,19 @@ use trialnet_model::{Ms, NodeName};
 use trialnet_tasks as tasks;
 
 pub(crate) use self::advertised::OnRefusal;
-use crate::supervise::protocol::SpecLink;
+
+/// A link from the component to a port of another node, with the addresses that the link's TCP proxy needs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpecLink {
+    /// The link's dialing node, dialed node and port name.
+    pub link: LinkId,
+    /// The proxy's loopback address, which the component connects to.
+    pub listen: SocketAddr,
+    /// The dialed node's Service name or address.
+    pub host: String,
+    /// The port of the dialed node that the proxy connects to.
+    pub port: u16,
+}
 
 /// How many bytes a proxy may buffer in each direction of a delayed connection. Allows 40 MB/s at a delay of 100 ms.
 const DELAYED_LIMIT: usize = 4 << 20;

@@ -7,6 +7,7 @@ use trialnet_model::NodeName;
 use trialnet_model::record::traffic::Socket;
 
 use crate::process::process_table;
+use crate::process::process_table::socket_inodes;
 
 /// All TCP and UDP sockets, closed connections included; `None` if the operating system does not list them. Blocks.
 pub fn socket_table() -> Option<Vec<Socket>> {
@@ -59,16 +60,6 @@ pub(crate) fn identify_dialer(run: &str, client: SocketAddr, server: SocketAddr)
     });
     // A node may have closed the socket during the search.
     node.map(Dialer::Node).or_else(|| find_inode().map(|_| Dialer::Other))
-}
-
-/// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.
-pub(crate) fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
-    let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
-    entries.flatten().filter_map(|entry| {
-        let target = std::fs::read_link(entry.path()).ok()?;
-        let inode = target.to_str()?.strip_circumfix("socket:[", ']')?;
-        inode.parse().ok()
-    })
 }
 
 #[cfg(test)]

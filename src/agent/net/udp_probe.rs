@@ -146,7 +146,7 @@ pub(crate) async fn in_netns<T: Send + 'static>(
 ) -> io::Result<T> {
     let enter = move || match pod {
         #[cfg(target_os = "linux")]
-        Some(pod) => crate::node_agent::pods::in_pod_netns(&pod, act),
+        Some(pod) => crate::process::pods::in_pod_netns(&pod, act),
         _ => act(),
     };
     tasks::spawn_blocking(enter).await?

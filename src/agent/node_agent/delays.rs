@@ -340,8 +340,8 @@ pub(super) fn probe() -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node_agent::pods;
     use crate::node_agent::protocol::DelayRule;
+    use crate::process::pods;
 
     #[test]
     fn packets_of_one_sender_do_not_overtake_each_other() {

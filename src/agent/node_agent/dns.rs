@@ -10,7 +10,7 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, ResourceRecor
 use trialnet_model::fault::dns::{DnsFault, DnsResult};
 
 use super::delays::Verdict;
-use super::pods;
+use crate::process::pods;
 
 pub(super) const PORT: u16 = 53;
 

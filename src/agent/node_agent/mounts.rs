@@ -17,10 +17,9 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use trialnet_model::Ms;
 use trialnet_model::sync::lock;
 
-use super::pods;
 use super::protocol::{DiskRule, VOLUMES};
 use crate::data::disk::{self, Disk, Mount};
-use crate::process::process_table;
+use crate::process::{pods, process_table};
 
 /// The mounts that the node agent has made read-only.
 #[derive(Default)]

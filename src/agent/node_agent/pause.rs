@@ -17,8 +17,7 @@ use nix::unistd::{Pid, getppid};
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::sync::lock;
 
-use super::pods;
-use crate::process::process_table;
+use crate::process::{pods, process_table};
 
 /// How long to wait for all threads of the containers to stop after ptrace interrupts them.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,11 +10,10 @@ use trialnet_model::Ms;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_tasks::join_all;
 
-use super::pods;
 use super::protocol::{ConnectionReport, OpenConnection};
 use crate::net::sockets;
 use crate::net::udp_probe::{echo_briefly, in_netns};
-use crate::process::process_table;
+use crate::process::{pods, process_table};
 
 /// Reads the byte counters of a pod's connections, then measures the round-trip time from the pod to each address.
 pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout: Ms) -> io::Result<ConnectionReport> {

@@ -22,8 +22,9 @@ use super::pause::{self, Pauses};
 use super::protocol::{AgentInfo, AgentRequest, Feature, POD_LOGS, PORT, PodRules};
 use super::stressors::{self, Stressors};
 use super::token::Claims;
-use super::{AgentArgs, mounts, nft, pods, probes, tc};
+use super::{AgentArgs, mounts, nft, probes, tc};
 use crate::net::udp_probe::ProbeListeners;
+use crate::process::pods;
 use crate::process::process_table::ProcessId;
 use crate::wire::{Connection, Response, encode};
 

@@ -124,7 +124,7 @@ pub(super) fn probe() -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node_agent::pods;
+    use crate::process::pods;
 
     #[test]
     fn classes_can_be_replaced_repeatedly() {

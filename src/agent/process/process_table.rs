@@ -270,6 +270,16 @@ pub(crate) fn are_threads_stopped(pid: u32) -> bool {
     stats.all(|stat| (stat.rsplit_once(") ")).is_some_and(|(_, rest)| rest.starts_with(['T', 't', 'Z', 'X'])))
 }
 
+/// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.
+pub(crate) fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
+    entries.flatten().filter_map(|entry| {
+        let target = std::fs::read_link(entry.path()).ok()?;
+        let inode = target.to_str()?.strip_circumfix("socket:[", ']')?;
+        inode.parse().ok()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

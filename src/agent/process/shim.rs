@@ -47,7 +47,7 @@ pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
     if let Some(server) = std::env::var(crate::DISK_SERVER_VARIABLE)
         .ok()
         .and_then(|pid| pid.parse().ok())
-        && let Err(error) = crate::data::disk::server::join(server)
+        && let Err(error) = join_disk_server(server)
     {
         return fail(CANNOT_RUN, &format!("cannot join the disk server's namespace: {error}"));
     }
@@ -105,4 +105,20 @@ fn fail(code: u8, reason: &str) -> ExitCode {
     // If the log cannot be written, the exit code still reports the failure.
     drop(writeln!(std::io::stderr(), "trialnet shim: {reason}"));
     ExitCode::from(code)
+}
+
+/// Moves this process, which must have one thread, into the namespaces of the disk server with the PID `server`.
+#[cfg(target_os = "linux")]
+fn join_disk_server(server: u32) -> std::io::Result<()> {
+    use nix::sched::{CloneFlags, setns};
+    use nix::unistd::getuid;
+
+    let directory = std::env::current_dir()?;
+    let open = |kind: &str| fs_err::File::open(format!("/proc/{server}/ns/{kind}")).map(fs_err::File::into_file);
+    let mounts = open("mnt")?;
+    if !getuid().is_root() {
+        setns(open("user")?, CloneFlags::CLONE_NEWUSER)?;
+    }
+    setns(mounts, CloneFlags::CLONE_NEWNS)?;
+    std::env::set_current_dir(directory)
 }

@@ -51,9 +51,6 @@ pub(crate) fn command(agent_command: &[String], cpu: u32, memory: u64) -> Comman
 
 /// Consumes the requested resources until terminated. Returns only on failure.
 pub fn run(args: &StressArgs) -> ExitCode {
-    if let Some(container) = &args.within {
-        return crate::node_agent::stress_container(container, args.cpu);
-    }
     // Make this process the OOM killer's first choice (proc_pid_oom_score_adj(5)). This has no effect with
     // `memory.oom.group`, which kubelets since 1.28 set where they can. A stressor that uses only CPU must not be
     // killed in place of a node that leaks memory.

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::{Task, run_task};
 use crate::process::launch;
 use crate::process::process_group::{self, Signals};
-use crate::supervise::protocol::check_token;
 use crate::wire::Server;
+use crate::wire::token::check_token;
 
 /// The configuration of the runner in a job's pod, which is mounted from a Secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct JobSpec {
     pub task: Task,
     /// The port on 127.0.0.1 at which the runner serves [`JobRequest`]s.
     pub port: u16,
-    /// The [digest](crate::supervise::protocol::token_digest) of the token that clients must send.
+    /// The [digest](crate::wire::token::token_digest) of the token that clients must send.
     pub token_digest: String,
 }
 

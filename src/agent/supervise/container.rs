@@ -30,7 +30,7 @@ use trialnet_tasks as tasks;
 use self::platform::Container;
 use super::node::{Exit, Node};
 use super::probe::ProberRequest;
-use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest, check_token};
+use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest};
 use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
 use crate::data::{self, files, large_files};
 use crate::net::link_probe::LinkProbe;
@@ -38,6 +38,7 @@ use crate::net::{proxy, tunnel};
 use crate::process::cpu_wait::CpuWaitMeter;
 use crate::process::launch;
 use crate::process::usage::UsageMeter;
+use crate::wire::token::check_token;
 use crate::wire::{self, Responder, Server};
 use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
 

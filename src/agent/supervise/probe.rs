@@ -15,9 +15,10 @@ use trialnet_model::fault::volume::Writable;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_tasks as tasks;
 
-use super::protocol::{ProcessState, SocketReport, SpecLink};
+use super::protocol::{ProcessState, SocketReport};
 use crate::data::corrupt;
 use crate::net::link_probe::LinkProbe;
+use crate::net::proxy::SpecLink;
 use crate::net::udp_probe::{ProbeListeners, UdpProbe};
 use crate::net::{link_probe, reachability, socket_owners};
 use crate::process::process_table::ProcessId;

@@ -5,13 +5,11 @@
 //! port too, so each connection must begin with the run's secret token. The pod stores only the token's digest.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 use trialnet_model::definition::spec::WritePolicy;
-use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::error::InfraError;
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::disk::DiskOperation;
 use trialnet_model::fault::link::{LinkId, LinkProbeOptions, LinkShape};
@@ -22,24 +20,9 @@ use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::Socket;
 use trialnet_model::{Ms, NodeName, StopLimits, Stress};
 
+use crate::net::proxy::SpecLink;
 use crate::net::udp_probe::UdpProbe;
 use crate::wire::Outbox;
-
-/// The SHA-256 digest of a token, in hex.
-#[must_use]
-pub fn token_digest(token: &str) -> String {
-    hex::encode(<Sha256 as sha2::Digest>::digest(token))
-}
-
-/// Checks that a client's `token` has the [`token_digest`] of the run's token.
-pub(crate) fn check_token(token: &str, digest: &str) -> Result<(), InfraError> {
-    // Comparing digests does not leak the token through timing.
-    if token_digest(token) == digest {
-        return Ok(());
-    }
-    let reason = "the client's token is not the token of this run";
-    Err(InfraError::new(InfraCode::SupervisorRefused, reason))
-}
 
 /// The bytes that a supervisor appends to a partial line of output when the node stops writing, because the container
 /// runtime logs only complete lines. Trialnet removes them when it reads the log.
@@ -84,7 +67,8 @@ pub struct Spec {
     pub control: u16,
     /// The port on 127.0.0.1 at which the supervisor accepts [tunnels](crate::net::tunnel) to the pod's ports.
     pub tunnel: u16,
-    /// The [`token_digest`] of the token that clients must send in [`SupervisorRequest::Hello`].
+    /// The [digest](crate::wire::token::token_digest) of the token that clients must send in
+    /// [`SupervisorRequest::Hello`].
     pub token_digest: String,
     /// The directory for the supervisor's state, such as start counts and events. It survives a container restart, but
     /// not the deletion of the pod.
@@ -118,19 +102,6 @@ pub struct SpecFile {
     /// Whether `to` is a symbolic link to `from` instead of a copy; see [`crate::data::large_files`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub link: bool,
-}
-
-/// A link from the component to a port of another node, with the addresses that the link's TCP proxy needs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SpecLink {
-    /// The link's dialing node, dialed node and port name.
-    pub link: LinkId,
-    /// The proxy's loopback address, which the component connects to.
-    pub listen: SocketAddr,
-    /// The dialed node's Service name or address.
-    pub host: String,
-    /// The port of the dialed node that the proxy connects to.
-    pub port: u16,
 }
 
 /// The connections of a component, from which trialnet finds out whether its traffic goes through the link proxies.

@@ -14,7 +14,10 @@ use trialnet_model::record::Record;
 use trialnet_model::{KeySeed, Load, Ms, Network, NodeName, Plan};
 use trialnet_rpc::{BatchFuture, Rpc, RpcFuture};
 
-use crate::{ConfigProblem, JobOutputs, PathError, ValidatorKey};
+use crate::adapter::JobOutputs;
+use crate::config::ConfigProblem;
+use crate::genesis::path::PathError;
+use crate::keys::ValidatorKey;
 
 /// The optional capabilities of a chain.
 #[derive(Clone, Copy, Default)]
@@ -148,7 +151,7 @@ pub trait Configuration: Send + Sync {
 
     /// Returns the configuration key that sets the genesis field at the dotted `path`, for a scenario's `genesis.set`.
     fn genesis_key(&self, path: &str) -> String {
-        format!("{}{path}", crate::definition::genesis::PREFIX)
+        format!("{}{path}", crate::genesis::PREFIX)
     }
 
     /// Reads the public facts in a node's home directory that another tool has made. Any file may be missing. By

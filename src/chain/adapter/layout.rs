@@ -3,8 +3,8 @@
 use trialnet_model::definition::Component;
 use trialnet_model::definition::spec::{Port, SOCKETS};
 
-use crate::HOME;
-
+/// The volume that holds a node's home directory. Every node has it.
+pub const HOME: &str = "home";
 /// The name of the node's port that serves RPC requests.
 pub const RPC: &str = "rpc";
 /// The name of the node's port that its peers connect to.

@@ -5,7 +5,9 @@ use trialnet_model::definition::spec::{NodeSpec, WritePolicy};
 use trialnet_model::plan::data::Conversion;
 use trialnet_template::Variables;
 
-use crate::{Chain, ChainError, RPC};
+use crate::adapter::Chain;
+use crate::adapter::layout::RPC;
+use crate::error::ChainError;
 
 /// Adds `operator`, if the chain has one, to the `variables` of the `node` that converts.
 #[must_use]

@@ -6,7 +6,7 @@ use serde_json::Value;
 use trialnet_model::random::SeededRng;
 use trialnet_model::{Network, Node, Plan};
 
-use crate::{Chain, JobOutputs};
+use crate::adapter::{Chain, JobOutputs};
 
 /// Returns whether [`draw_settings`] has anything to draw from.
 #[must_use]

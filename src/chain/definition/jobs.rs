@@ -10,9 +10,11 @@ use trialnet_template::{PLACEHOLDER, TemplateError, Variables};
 
 use super::program::{resolve_job, with_program};
 use super::{file, host_files, render_env, render_files};
+use crate::adapter::layout::HOME;
+use crate::adapter::{Chain, JobOutputs};
 use crate::definition::overrides;
+use crate::error::ChainError;
 use crate::variables::NetworkVariables;
-use crate::{Chain, ChainError, HOME, JobOutputs};
 
 /// File contents by relative path.
 type Contents = BTreeMap<String, Vec<u8>>;

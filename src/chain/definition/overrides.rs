@@ -8,10 +8,14 @@ use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Network, Node, Plan};
 use trialnet_template::{PLACEHOLDER, TemplateError, Variables};
 
-use crate::definition::genesis::{self, file_check};
-use crate::definition::render::json_file;
-use crate::definition::{path, render_files};
-use crate::{Chain, ChainError, HOME, PathError, RPC};
+use crate::adapter::Chain;
+use crate::adapter::layout::{HOME, RPC};
+use crate::definition::render_files;
+use crate::error::ChainError;
+use crate::genesis;
+use crate::genesis::path::PathError;
+use crate::genesis::{file_check, path};
+use crate::network::json_file;
 
 /// Adds `settings` to the component that serves RPC. A file replaces a generated one at the same path.
 pub(crate) fn apply_settings(

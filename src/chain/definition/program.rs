@@ -9,7 +9,8 @@ use trialnet_model::plan::service::Service;
 use trialnet_model::{Capability, Node, Plan};
 use trialnet_template::Variables;
 
-use crate::{Chain, ChainError};
+use crate::adapter::Chain;
+use crate::error::ChainError;
 
 /// The programs of a node, each with a display name.
 type Programs = Result<Vec<(String, Program)>, ChainError>;

@@ -5,8 +5,9 @@ use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::service::{Service, ServiceStart};
 use trialnet_template::{TemplateError, Variables};
 
+use crate::adapter::layout::{HOME, NodeLayout};
 use crate::definition::{render_component, render_files, service_program};
-use crate::{ChainError, HOME, NodeLayout};
+use crate::error::ChainError;
 
 /// The definitions that a service can name in `extends`, as (name, TOML text).
 pub const BUILTIN_SERVICES: [(&str, &str); 2] = [

@@ -4,8 +4,10 @@ use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::{Action, Plan, Step};
 
 use super::transaction_error;
-use crate::keys::ValidatorKey;
-use crate::{Chain, ChainError, ExternalKeys, MembershipMethod};
+use crate::adapter::Chain;
+use crate::adapter::capabilities::MembershipMethod;
+use crate::error::ChainError;
+use crate::keys::{ExternalKeys, ValidatorKey};
 
 /// Returns a node's public consensus key, even if the node is not a validator yet.
 ///

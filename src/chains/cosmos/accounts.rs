@@ -1,7 +1,7 @@
 //! The accounts that trialnet derives for a network, and their staking token.
 
 use serde_json::Value;
-use trialnet_chain::definition::accounts::key_name;
+use trialnet_chain::accounts::key_name;
 use trialnet_chain::tx::{funded_name, senders};
 use trialnet_model::{Network, Plan};
 

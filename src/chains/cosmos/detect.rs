@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use trialnet_chain::definition::path;
+use trialnet_chain::genesis::path;
 use trialnet_chain::{ChainError, ConfigProblem, PathError};
 use trialnet_model::Plan;
 use trialnet_model::definition::spec::JobOutput;
@@ -64,7 +64,7 @@ fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> (String, bo
 
     let mut defaults = defaults.clone();
     genesis::rename_denom(&mut defaults["app_state"], denom);
-    let file = trialnet_chain::definition::genesis::scenario_file(network);
+    let file = trialnet_chain::genesis::scenario_file(network);
     let market = |field: &str| {
         let at = format!("app_state.feemarket.{field}");
         let value = network.config.get(&format!("{GENESIS}{at}"));

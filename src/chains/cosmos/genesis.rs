@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use trialnet_chain::definition::accounts::key_name;
-use trialnet_chain::definition::render::{GENESIS_TIME, genesis_validators};
-use trialnet_chain::definition::{genesis, path};
-use trialnet_chain::{ChainError, PathError, chain_id};
+use trialnet_chain::accounts::key_name;
+use trialnet_chain::genesis::path;
+use trialnet_chain::network::{GENESIS_TIME, genesis_validators};
+use trialnet_chain::{ChainError, PathError, chain_id, genesis};
 use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::{Ms, Plan};
 use trialnet_template::PLACEHOLDER;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
-use trialnet_chain::definition::accounts::key_name;
-use trialnet_chain::definition::render::chain_id;
+use trialnet_chain::accounts::key_name;
+use trialnet_chain::network::chain_id;
 use trialnet_chain::{Ibc, Route};
 use trialnet_model::plan::ibc::{ChannelEscrow, EscrowedToken, PacketState, Transfer};
 use trialnet_rpc::{CometClient, Rpc, RpcError, RpcFuture};

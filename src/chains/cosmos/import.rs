@@ -8,7 +8,7 @@ use std::path::Path;
 
 use memchr::memmem::Finder;
 use serde_json::{Value, json};
-use trialnet_chain::definition::genesis;
+use trialnet_chain::genesis;
 use trialnet_model::Network;
 
 use super::config::{BOND_DENOM, DENOM};

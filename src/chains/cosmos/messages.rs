@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use prost::Message as _;
 use serde_json::{Value, json};
 use trialnet_chain::Messages;
-use trialnet_chain::definition::accounts::key_name;
+use trialnet_chain::accounts::key_name;
 use trialnet_model::plan::command::Exec;
 use trialnet_model::{Ms, Plan};
 use trialnet_rpc::{CometClient, Rpc, RpcError, RpcFuture};

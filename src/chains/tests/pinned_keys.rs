@@ -54,7 +54,7 @@ fn list_keys(label: &str, seed: KeySeed) -> Vec<String> {
     let validator = Key::derive(seed, Purpose::Validator, "validator-0");
     let account = secp256k1::Key::derive(seed, Purpose::Account, "alice");
     let cosmos_address = bech32_address(&account.compressed_point(), "cosmos").unwrap();
-    let keystore = crate::ethereum::keystore::keystore_file(&account, false).to_string();
+    let keystore = crate::ethereum_clique::keystore::keystore_file(&account, false).to_string();
     let auth = rlpx::auth(seed, "validator-0");
     let mut lines = vec![
         format!("{label} ed25519 key: {}", validator.private_base64()),

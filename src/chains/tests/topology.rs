@@ -1,6 +1,6 @@
 //! The default connections between nodes.
 
-use trialnet_chain::definition::topology::pairs;
+use trialnet_chain::topology::pairs;
 use trialnet_samples::plan;
 
 fn pairs_of(validators: usize, full: usize) -> Vec<(usize, usize)> {

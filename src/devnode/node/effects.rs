@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use trialnet_model::fault::misbehave::Misbehaviour;
 
 use super::Host;
-use crate::Error;
 use crate::codec::{Gossip, StoredBlock};
 use crate::context::Ctx;
+use crate::error::Error;
 use crate::types::{Height, Signable};
 
 impl Host {

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
-use trialnet_chain::tx::workload::Workload;
+use trialnet_chain::workload::Workload;
 use trialnet_model::Load;
 use trialnet_tasks::join_all;
 

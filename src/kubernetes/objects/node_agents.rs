@@ -65,7 +65,7 @@ pub(crate) fn installation(options: &Options, keys: &BTreeMap<&str, String>) -> 
     let pull_secrets = options.settings.pull_secrets.iter();
     let pull_secrets: Vec<_> = pull_secrets.map(|secret| json!({ "name": secret.name })).collect();
     // The kubelet may take a minute to update a mounted Secret. A changed annotation replaces the pods at once.
-    let digest = trialnet_agent::supervise::protocol::token_digest(&json!(keys).to_string());
+    let digest = trialnet_agent::wire::token::token_digest(&json!(keys).to_string());
     objects.push(agents.daemon_set(&json!({ "template": {
         "metadata": { "annotations": { "trialnet.dev/keys": digest } },
         "spec": { "imagePullSecrets": pull_secrets },

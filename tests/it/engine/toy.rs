@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use trialnet_chain::tx::workload::Workload;
+use trialnet_chain::workload::Workload;
 use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, GenesisReports, Transactions};
 use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::NodeSpec;

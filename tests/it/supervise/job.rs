@@ -6,7 +6,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::TcpStream;
 use trialnet_agent::runner::{JobRequest, JobSpec, SUBCOMMAND, Task};
-use trialnet_agent::supervise::protocol::token_digest;
+use trialnet_agent::wire::token::token_digest;
 use trialnet_agent::wire::{Connection, Response};
 use trialnet_model::error::InfraCode;
 

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use nix::mount::MsFlags;
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{getgid, getuid};
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
@@ -92,16 +92,4 @@ async fn serve(disk: Result<Arc<Disk>, InfraError>) -> io::Result<()> {
         }));
     }
     Ok(())
-}
-
-/// Moves this process, which must have one thread, into the namespaces of the disk server with the PID `server`.
-pub(crate) fn join(server: u32) -> io::Result<()> {
-    let directory = std::env::current_dir()?;
-    let open = |kind: &str| fs_err::File::open(format!("/proc/{server}/ns/{kind}")).map(fs_err::File::into_file);
-    let mounts = open("mnt")?;
-    if !getuid().is_root() {
-        setns(open("user")?, CloneFlags::CLONE_NEWUSER)?;
-    }
-    setns(mounts, CloneFlags::CLONE_NEWNS)?;
-    std::env::set_current_dir(directory)
 }

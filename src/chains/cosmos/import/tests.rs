@@ -30,7 +30,7 @@ fn import(plan: &mut Plan, file: &Value) -> Result<Value, String> {
 }
 
 fn list<'a>(genesis: &'a Value, path: &str) -> &'a [Value] {
-    let list = trialnet_chain::definition::path::get(&genesis["app_state"], path);
+    let list = trialnet_chain::genesis::path::get(&genesis["app_state"], path);
     list.unwrap().as_array().unwrap()
 }
 

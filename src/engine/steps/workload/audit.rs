@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::time::{Instant, interval, sleep};
 use trialnet_chain::sender;
-use trialnet_chain::tx::workload::{Bank, Workload};
+use trialnet_chain::workload::{Bank, Workload};
 use trialnet_judge::Judge;
 use trialnet_model::NodeName;
 use trialnet_model::quorum::effects::finality_depth;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::{Instant, interval};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::tx::workload::{Bank, SignedTransfer, TransferBalances, Workload};
+use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload};
 use trialnet_chain::{SENDERS, load_tx, sender};
 use trialnet_model::record::workload::{Operation, Submission, WorkloadEvent};
 use trialnet_model::record::{Record, RpcFailure};

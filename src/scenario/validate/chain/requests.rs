@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_chain::JobOutputs;
-use trialnet_chain::definition::accounts::GENESIS_ALLOC;
+use trialnet_chain::accounts::GENESIS_ALLOC;
 use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Definition;

@@ -1,7 +1,8 @@
 //! Validates a group's `deploy`, which creates its pods from the user's own Kubernetes objects.
 
 use serde_json::{Value, json};
-use trialnet_chain::variables::{RenderedGroup, placeholder_addresses};
+use trialnet_chain::definition::RenderedGroup;
+use trialnet_chain::variables::placeholder_addresses;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::kubernetes::objects::{Change, ComponentImage, DeployedGroup, GroupState};

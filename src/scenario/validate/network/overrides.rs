@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_chain::definition::accounts::{GENESIS_ALLOC, parse_wei};
-use trialnet_chain::definition::render::{NETWORK_ID, check_network_id};
+use trialnet_chain::accounts::{GENESIS_ALLOC, parse_wei};
+use trialnet_chain::network::{NETWORK_ID, check_network_id};
 use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_accounts, import_genesis_template};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;

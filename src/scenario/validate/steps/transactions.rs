@@ -1,7 +1,7 @@
 //! Validates transactions: `tx` steps, load, and Ethereum contract deployments and calls.
 
-use trialnet_chain::definition::accounts::GENESIS_ALLOC;
-use trialnet_chain::definition::render::NETWORK_ID;
+use trialnet_chain::accounts::GENESIS_ALLOC;
+use trialnet_chain::network::NETWORK_ID;
 use trialnet_chain::parse_messages;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;

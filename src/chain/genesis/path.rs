@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use trialnet_template::MAX_SEGMENTS;
 
-use crate::definition::genesis::outline::is_reference;
+use crate::genesis::outline::is_reference;
 
 /// A dotted configuration key that cannot be set in the file that it addresses, such as `genesis.json`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,8 +8,11 @@ use trialnet_model::definition::spec::{Addresses, Content, NodeSpec};
 use trialnet_model::kubernetes::objects::{ComponentImage, GroupState};
 use trialnet_template::Variables;
 
-use super::NetworkVariables;
-use crate::{Chain, ChainError, JobOutputs, RPC, render_network};
+use crate::adapter::layout::RPC;
+use crate::adapter::{Chain, JobOutputs};
+use crate::definition::render_network;
+use crate::error::ChainError;
+use crate::variables::NetworkVariables;
 
 /// The nodes of a group that the user's objects deploy, as trialnet would configure them.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::*;
-use crate::definition::genesis::set_field;
+use crate::genesis::set_field;
 
 fn read_text(text: &str, filter: Filter<'_>) -> (TempDir, io::Result<(Value, Option<GenesisSource>)>) {
     let directory = tempfile::tempdir().unwrap();

@@ -1,53 +1,13 @@
-//! The values and errors that all chains share when they generate their nodes' files.
+//! The values that all chains derive from a plan when they generate their nodes' files.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::{Node, Plan, Role};
-use trialnet_template::TemplateError;
 
-use crate::{ConfigProblem, PathError};
-
-/// An error in generating a node's files, the genesis or a transaction from a plan.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot render {subject}: {reason}")]
-pub struct ChainError {
-    /// The node or document that could not be rendered.
-    pub subject: String,
-    /// Why the node or document could not be rendered.
-    pub reason: String,
-}
-
-impl ChainError {
-    /// Creates the error "cannot render `subject`: `reason`".
-    pub fn new(subject: impl Display, reason: impl Display) -> Self {
-        Self {
-            subject: subject.to_string(),
-            reason: reason.to_string(),
-        }
-    }
-
-    /// Returns the error for a template of `subject`, the node or job that was being rendered.
-    pub(crate) fn of_template(subject: &str, error: &TemplateError) -> Self {
-        match error.line.as_str() {
-            "" => Self::new(subject, error),
-            line => Self::new(subject, format!("{error} in `{line}`")),
-        }
-    }
-
-    /// Creates an error in the configuration of a node.
-    pub fn of_config(node: &Node, reason: impl Display) -> Self {
-        Self::new(format!("the configuration of {}", node.name), reason)
-    }
-}
-
-impl From<PathError> for ChainError {
-    fn from(error: PathError) -> Self {
-        Self::new("the configuration", error)
-    }
-}
+use crate::config::ConfigProblem;
+use crate::error::ChainError;
 
 /// Returns a node's configuration keys, which override the network's. `convert` validates each key and returns its
 /// value in the node's file, or `None` if the key does not belong there.
@@ -108,9 +68,6 @@ pub fn network_id(plan: &Plan) -> u64 {
 /// The `genesis_time` of every generated genesis. It is fixed so that the files are deterministic, and in the past
 /// because nodes would wait for a future time. Only the first block has this time; later blocks have the real time.
 pub const GENESIS_TIME: &str = "2025-01-01T00:00:00Z";
-
-/// The volume that holds a node's home directory. Every node has it.
-pub const HOME: &str = "home";
 
 /// Serializes a value as a pretty-printed JSON file.
 pub fn json_file(value: &Value) -> String {

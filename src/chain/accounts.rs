@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_template::Variables;
 
-use crate::Chain;
-use crate::ChainError;
+use crate::adapter::Chain;
+use crate::error::ChainError;
 use crate::keys::Purpose;
 use crate::keys::secp256k1::Key;
 

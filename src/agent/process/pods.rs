@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use crate::process::process_table;
 
 /// Returns the PIDs of the processes of each pod in `uids`, found by their cgroup paths. Omits pods without processes.
-pub(super) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Vec<u32>>> {
+pub(crate) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Vec<u32>>> {
     let mut found: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
     for (pid, groups) in other_processes()? {
         for uid in uids.iter().filter(|uid| has_pod_cgroup(&groups, uid)) {
@@ -49,13 +49,13 @@ fn has_pod_cgroup(groups: &str, uid: &str) -> bool {
 }
 
 /// Returns whether the process with this `/proc` directory belongs to the pod.
-pub(super) fn is_in_pod(uid: &str, process: &Path) -> bool {
+pub(crate) fn is_in_pod(uid: &str, process: &Path) -> bool {
     fs::read_to_string(process.join("cgroup")).is_ok_and(|groups| has_pod_cgroup(&groups, uid))
 }
 
 /// Runs `act` on a temporary thread in the network namespace of pod `uid`, which it enters through one of the pod's
 /// `pids`. Returns `None` if none of these processes still exists.
-pub(super) fn in_netns_of_pids<T: Send + 'static>(
+pub(crate) fn in_netns_of_pids<T: Send + 'static>(
     uid: &str,
     pids: &[u32],
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -95,7 +95,7 @@ pub(crate) fn in_pod_netns<T: Send + 'static>(
 }
 
 /// Returns the PIDs of a container's processes, oldest first, except those that the node agent started.
-pub(super) fn container_pids(container: &str) -> io::Result<Vec<u32>> {
+pub(crate) fn container_pids(container: &str) -> io::Result<Vec<u32>> {
     // An empty ID would match every process.
     if container.len() < MIN_ID_LEN {
         return Err(io::Error::other(format!("{container:?} is not a container ID")));
@@ -113,7 +113,7 @@ pub(super) fn container_pids(container: &str) -> io::Result<Vec<u32>> {
 }
 
 /// Returns the first of `containers` whose ID is malformed or that runs outside the pods with these `uids`, if any.
-pub(super) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[String]) -> io::Result<Option<String>> {
+pub(crate) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[String]) -> io::Result<Option<String>> {
     let cgroups: Vec<String> = other_processes()?.into_iter().map(|(_, cgroups)| cgroups).collect();
     Ok(containers.iter().find(|id| is_foreign(id, uids, &cgroups)).cloned())
 }
@@ -131,7 +131,7 @@ fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) ->
 const MIN_ID_LEN: usize = 32;
 
 /// Runs `act` in a temporary network namespace.
-pub(super) fn in_new_netns<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(crate) fn in_new_netns<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     on_own_thread(move || {
         unshare(CloneFlags::CLONE_NEWNET)?;
         act()
@@ -139,7 +139,7 @@ pub(super) fn in_new_netns<T: Send + 'static>(act: impl FnOnce() -> io::Result<T
 }
 
 /// Runs `act` on a temporary thread, so that the namespaces it enters do not affect the caller.
-pub(super) fn on_own_thread<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+pub(crate) fn on_own_thread<T: Send + 'static>(act: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let ended = std::thread::Builder::new()
         .name("namespace".to_owned())
         .spawn(act)?

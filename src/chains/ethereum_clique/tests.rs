@@ -1,5 +1,5 @@
 use serde_json::json;
-use trialnet_chain::definition::render::network_id;
+use trialnet_chain::network::network_id;
 use trialnet_chain::{ExternalKeys, tx_bytes, validator_key};
 use trialnet_model::definition::spec::Component;
 use trialnet_model::{Action, Load, Step, Tx, TxBody};

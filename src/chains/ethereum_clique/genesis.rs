@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use trialnet_chain::ConfigProblem;
-use trialnet_chain::definition::genesis::file_check::Format;
+use trialnet_chain::genesis::file_check::Format;
 use trialnet_model::Network;
 
 use super::config;
@@ -92,7 +92,7 @@ pub(super) fn import(file: &Value, network: &mut Network) -> Result<(), String> 
     flatten("alloc".into(), &file["alloc"], &mut fields);
     let forks = ["config.berlinBlock", "config.londonBlock"];
     for path in ["gasLimit", "config.clique.epoch"].into_iter().chain(forks) {
-        let number = trialnet_chain::definition::path::get(file, path)
+        let number = trialnet_chain::genesis::path::get(file, path)
             .and_then(quantity::<u64>)
             .map(Value::from);
         // A fork that a chain configuration omits never happens.

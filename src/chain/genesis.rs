@@ -2,6 +2,7 @@
 
 pub mod file_check;
 pub(crate) mod outline;
+pub mod path;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 use trialnet_model::Network;
 use trialnet_model::files::text::{self, MAX_TEMPLATE};
 
-use super::path::{self, PathError};
+use self::path::PathError;
 
 /// The prefix of the configuration keys that set fields of `genesis.json`.
 pub const PREFIX: &str = "genesis.";

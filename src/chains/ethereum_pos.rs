@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 use trialnet_chain::config::ValueKind;
-use trialnet_chain::tx::workload::Workload;
+use trialnet_chain::workload::Workload;
 use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration};
 use trialnet_model::definition::Executable;
 use trialnet_model::definition::query::Queries;
@@ -25,8 +25,8 @@ const FORKS: [&str; 5] = ["bellatrix", "capella", "deneb", "electra", "fulu"];
 const LAST_FORK: &str = "execution_last_fork";
 
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
-    template: Some(include_str!("pos/starter.toml")),
-    ..ChainInfo::from_definition_file(include_str!("pos/definition.toml"))
+    template: Some(include_str!("ethereum_pos/starter.toml")),
+    ..ChainInfo::from_definition_file(include_str!("ethereum_pos/definition.toml"))
 });
 
 impl Chain for ProofOfStake {

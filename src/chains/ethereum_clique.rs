@@ -18,17 +18,18 @@
 mod config;
 mod forks;
 mod genesis;
+pub(crate) mod keystore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use futures::TryFutureExt as _;
 use serde_json::{Value, json};
-use trialnet_chain::definition::render::{genesis_validators, json_file, node_settings};
 use trialnet_chain::keys::Purpose;
 use trialnet_chain::keys::secp256k1::Key;
+use trialnet_chain::network::{genesis_validators, json_file, node_settings};
 use trialnet_chain::tx::senders;
-use trialnet_chain::tx::workload::Workload;
+use trialnet_chain::workload::Workload;
 use trialnet_chain::{
     BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, EmptyBlocks, GenesisReports, JobOutputs, MembershipMethod, ValidatorKey, ValidatorVotes,
@@ -38,7 +39,7 @@ use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::{KeySeed, Ms, Network, Node, Plan, Role, Version};
 use trialnet_rpc::{Connection, EthClient, NodeClient, Rpc, RpcError, RpcFuture};
 
-use super::{BALANCE, Signer, account_balances, keystore, receiver, sender_addresses};
+use crate::ethereum::{BALANCE, Signer, account_balances, receiver, sender_addresses};
 
 /// The [`Chain`] implementation that configures and queries geth nodes with Clique.
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +59,8 @@ const FORCE_SYNC_MS: u64 = 10_000;
 const CLIQUE_REMOVED: &str = "geth 1.14 removed Clique; use geth 1.13.15, or `chain = \"ethereum\"` for proof of stake";
 
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
-    template: Some(include_str!("clique/starter.toml")),
-    ..ChainInfo::from_definition_file(include_str!("clique/definition.toml"))
+    template: Some(include_str!("ethereum_clique/starter.toml")),
+    ..ChainInfo::from_definition_file(include_str!("ethereum_clique/definition.toml"))
 });
 
 impl Chain for Clique {
@@ -167,7 +168,7 @@ impl Configuration for Clique {
     }
 
     fn check_chain_id(&self, id: &str) -> Result<(), &'static str> {
-        trialnet_chain::definition::render::check_network_id(id)
+        trialnet_chain::network::check_network_id(id)
     }
 
     fn genesis_key(&self, path: &str) -> String {
@@ -175,8 +176,8 @@ impl Configuration for Clique {
     }
 
     fn import_genesis(&self, path: &std::path::Path, network: &mut Network) -> Result<(), String> {
-        let text = trialnet_chain::definition::genesis::read_text(path, genesis::MAX_SIZE)?;
-        let file = trialnet_chain::definition::genesis::parse(text.as_bytes())?;
+        let text = trialnet_chain::genesis::read_text(path, genesis::MAX_SIZE)?;
+        let file = trialnet_chain::genesis::parse(text.as_bytes())?;
         network.overrides.genesis_file = Some(text);
         genesis::import(&file, network)
     }
