@@ -72,9 +72,8 @@
 //!
 //! The `trialnet-*` crates behind this one are internal and have no stable API.
 
+pub use trialnet_cli::libtest_main;
 pub use trialnet_cli::process::run_subcommand;
-pub use trialnet_cli::run::{RunOptions, RunOutcome, load, load_all, run};
-pub use trialnet_cli::{UpError, libtest_main, up};
 pub use trialnet_control::{RunHandle, api as control};
 pub use trialnet_engine::{Cancel, Keep};
 pub use trialnet_kubernetes::provider::Flags as ClusterOptions;
@@ -85,6 +84,8 @@ pub use trialnet_model::verdict::{
 };
 pub use trialnet_model::{BackendKind, Plan, ScenarioPlan};
 pub use trialnet_report::run_dir::RunDirError;
+pub use trialnet_run::detached::{UpError, up};
+pub use trialnet_run::{RunOptions, RunOutcome, load, load_all, run};
 pub use trialnet_scenario::{Diagnostics, LoadedScenario};
 
 /// Defines a chain in Rust, for scenarios that a test binary runs.

@@ -1,16 +1,11 @@
-//! The commands of the `trialnet` binary, and the code that connects scenarios, backends, the engine and the reports.
+//! The commands of the `trialnet` binary: each parses its arguments, calls a library crate and prints the result.
 
-mod backend;
 pub mod commands;
-mod detached;
 mod error;
-mod installed;
 mod libtest;
 pub mod process;
-pub mod run;
 mod search;
 
-pub use detached::{UpError, up};
 pub use libtest::libtest_main;
 
 /// Parses the arguments of this process, runs the command and returns the exit code.

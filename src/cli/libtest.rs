@@ -13,11 +13,11 @@ use trialnet_report::outcome::check_outcome;
 use trialnet_report::run_dir;
 use trialnet_report::summary::{Layout, summary};
 use trialnet_report::ui::{Color, Ui, printable};
+use trialnet_run::RunOptions;
 use trialnet_scenario::LoadedScenario;
 
 use crate::commands::files;
 use crate::process;
-use crate::run::{self, RunOptions};
 
 /// Runs each scenario in `paths` (files and directories) as a test. Call it as the `main` of a test target. Paths are
 /// relative to the working directory, which under cargo is the package root. A file with a `[matrix]` gives one test
@@ -72,28 +72,29 @@ fn test_name(file: &Path, backend: BackendKind) -> String {
 fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     let path = test_name(file, backend);
     let cluster_file = env::var(env::CLUSTER_FILE).map(PathBuf::from);
-    let inputs = run::host_inputs(cluster_file);
-    let diagnostics = match trialnet_scenario::load_file_with(file, &inputs, &run::options(backend, seed)) {
-        Ok(runs) => {
-            let trial = |run: LoadedScenario| {
-                let name = match run.plan.has_matrix() {
-                    true => format!("{path}::{}", run.plan.name()),
-                    false => path.clone(),
+    let inputs = trialnet_run::host_inputs(cluster_file);
+    let diagnostics =
+        match trialnet_scenario::load_file_with(file, &inputs, &trialnet_run::validation_options(backend, seed)) {
+            Ok(runs) => {
+                let trial = |run: LoadedScenario| {
+                    let name = match run.plan.has_matrix() {
+                        true => format!("{path}::{}", run.plan.name()),
+                        false => path.clone(),
+                    };
+                    let (ignored, needs) = prerequisite(&run.plan, backend);
+                    let file = file.to_owned();
+                    Trial::test(name, move || check(&file, run))
+                        .with_kind(if ignored { needs } else { String::new() })
+                        .with_ignored_flag(ignored)
                 };
-                let (ignored, needs) = prerequisite(&run.plan, backend);
-                let file = file.to_owned();
-                Trial::test(name, move || check(&file, run))
-                    .with_kind(if ignored { needs } else { String::new() })
-                    .with_ignored_flag(ignored)
-            };
-            return runs.into_iter().map(trial).collect();
-        }
-        Err(diagnostics) => printable(&diagnostics.render(trialnet_scenario::RenderStyle::PLAIN)),
-    };
+                return runs.into_iter().map(trial).collect();
+            }
+            Err(diagnostics) => printable(&diagnostics.render(trialnet_scenario::RenderStyle::PLAIN)),
+        };
     // A problem of the cluster file is no reason to ignore the test.
-    let is_valid_alone = inputs.cluster_file.is_some() && run::load_all(file, backend, seed).is_ok();
+    let is_valid_alone = inputs.cluster_file.is_some() && trialnet_run::load_all(file, backend, seed).is_ok();
     let mut others = BackendKind::selectable().filter(|other| !is_valid_alone && *other != backend);
-    let valid_on = others.find(|other| run::load_all(file, *other, seed).is_ok());
+    let valid_on = others.find(|other| trialnet_run::load_all(file, *other, seed).is_ok());
     let kind = valid_on.map(|other| format!("needs {}", other.as_str()));
     let invalid = Trial::test(path, move || Err(Failed::from(diagnostics)));
     vec![
@@ -151,10 +152,10 @@ fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
     // In a workspace this is inside the package, where build output is not usually git-ignored.
     run_dir::create_git_ignored(&runs)?;
     let options = RunOptions {
-        run_dir: Some(runs.join(format!("{}-{}", plan.name(), run::run_id()))),
+        run_dir: Some(runs.join(format!("{}-{}", plan.name(), trialnet_run::run_id()))),
         ..RunOptions::new()?
     };
-    let outcome = process::runtime()?.block_on(Box::pin(run::run(loaded, options, |_, _| {})))?;
+    let outcome = process::runtime()?.block_on(Box::pin(trialnet_run::run(loaded, options, |_, _| {})))?;
     if !outcome.leftovers.is_empty() {
         return Err(format!("left behind: {}", outcome.leftovers.join("; ")).into());
     }

@@ -51,7 +51,7 @@ pub fn run_subcommand() -> Option<ExitCode> {
         Ok(Internal::RunDetached) => {
             let ui = Ui::new(Color::Never);
             run_main(&ui, Some("ending the run"), async |exe, cancel| {
-                crate::detached::serve(exe, cancel).await
+                trialnet_run::detached::serve(exe, cancel).await
             })
             .into()
         }

@@ -6,25 +6,27 @@ use futures::future::BoxFuture;
 use trialnet_model::record::Event;
 use trialnet_report::exit;
 use trialnet_report::run_dir::RunDirError;
+use trialnet_run::RunOptions;
 use trialnet_search::{ScenarioRunner, SearchError, Trial, TrialOutcome};
 
 use crate::error::CommandError;
-use crate::run::{self, RunOptions};
 
 /// Runs each trial with these options, but in its own directory and until its own `stop`.
-impl ScenarioRunner for RunOptions {
+pub(crate) struct TrialRunner(pub(crate) RunOptions);
+
+impl ScenarioRunner for TrialRunner {
     fn run<'a>(
         &'a self,
         trial: Trial,
         watch: &'a mut (dyn FnMut(&Path, &Event) + Send),
     ) -> BoxFuture<'a, Result<TrialOutcome, RunDirError>> {
-        let mut options = self.clone();
+        let mut options = self.0.clone();
         options.run_dir = Some(trial.run_dir);
         options.cancel.stop = trial.stop;
         // Killing one trial must not kill the later ones.
-        options.cancel.kill = self.cancel.kill.child_token();
+        options.cancel.kill = self.0.cancel.kill.child_token();
         Box::pin(async move {
-            let outcome = run::run(trial.scenario, options, watch).await?;
+            let outcome = trialnet_run::run(trial.scenario, options, watch).await?;
             Ok(TrialOutcome {
                 report: outcome.report,
                 leftovers: outcome.leftovers,

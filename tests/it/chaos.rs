@@ -107,7 +107,7 @@ fn first_failure(dir: &Path, seeds: impl IntoIterator<Item = u64>, code: Option<
 
 fn plan(seed: u64) -> Plan {
     let dir = scenario_dir(true);
-    trialnet_cli::run::load(&dir.path().join("chaos.toml"), BackendKind::Local, Some(seed))
+    trialnet_run::load(&dir.path().join("chaos.toml"), BackendKind::Local, Some(seed))
         .unwrap()
         .plan
         .into_first()
@@ -168,7 +168,7 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
     );
     assert_eq!(output.status.code(), Some(0), "{printed}");
     let text = fs::read_to_string(dir.path().join(file)).unwrap();
-    let smallest = trialnet_cli::run::load(&dir.path().join(file), BackendKind::Local, None)
+    let smallest = trialnet_run::load(&dir.path().join(file), BackendKind::Local, None)
         .unwrap()
         .plan
         .into_first();

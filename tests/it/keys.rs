@@ -19,7 +19,7 @@ fn scenario(network: &str, step: &str) -> String {
 fn launch(network: &str, secret: u8) -> Plan {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, scenario(network, "wait = '1s'")).unwrap();
-    let loaded = trialnet_cli::run::load(file.path(), BackendKind::Local, Some(1));
+    let loaded = trialnet_run::load(file.path(), BackendKind::Local, Some(1));
     Plan {
         key_secret: Some(KeySecret([secret; 32])),
         ..loaded.unwrap_or_else(|errors| panic!("{errors}")).plan.into_first()

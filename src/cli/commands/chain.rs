@@ -27,7 +27,6 @@ use super::options::{Backend, ClusterArgs, ClusterFileArg, CreateArg};
 use super::run::print_leftovers;
 use super::scenarios::print_diagnostics;
 use crate::error::{self, CommandError};
-use crate::run;
 
 /// The default size of the network: the smallest in which a BFT chain tolerates a failed validator.
 const DEFAULT_NODES: usize = 4;
@@ -102,7 +101,12 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
         print_diagnostics(&errors, ui);
         CommandError::already_printed(exit::SCENARIO_INVALID)
     })?;
-    let directory = default_path(Path::new("."), "chain-check", SystemTime::now(), &run::run_id())?;
+    let directory = default_path(
+        Path::new("."),
+        "chain-check",
+        SystemTime::now(),
+        &trialnet_run::run_id(),
+    )?;
     let flags = args.create.apply(args.cluster.flags(), &plan, ui).await?;
     let nodes = plan.network.nodes.len();
     ui.out(&format!("{} with {}\n", args.file.display(), count(nodes, "node")));
@@ -133,7 +137,7 @@ pub(super) async fn run(ChainCommand::Check(args): &ChainCommand, context: Conte
                 print_columns("height", &paint::dim("waiting"), &error, ui);
             }
         };
-        let ran = Box::pin(run::run(loaded, options, watch)).await;
+        let ran = Box::pin(trialnet_run::run(loaded, options, watch)).await;
         let ran = ran.map_err(CommandError::during_run)?;
         print_leftovers(&ran.leftovers, ui);
         if context.cancel.stop.is_cancelled() {
@@ -231,9 +235,9 @@ fn load_variant(
     let text = variables
         .render(SCENARIO)
         .expect("the template has all of its variables");
-    let options = run::options(args.backend.into(), None);
+    let options = trialnet_run::validation_options(args.backend.into(), None);
     let name = "the generated scenario";
-    let inputs = run::host_inputs(args.cluster_file.path.clone());
+    let inputs = trialnet_run::host_inputs(args.cluster_file.path.clone());
     Ok(trialnet_scenario::load_text_with(name, &text, &inputs, &options)?.remove(0))
 }
 

@@ -7,8 +7,7 @@ use trialnet_engine::{Cancel, Keep};
 use trialnet_kubernetes::provider::Flags;
 use trialnet_report::text::wrap_indented;
 use trialnet_report::ui::{Ui, paint};
-
-use crate::run::RunOptions;
+use trialnet_run::RunOptions;
 
 /// The terminal, executable path and cancellation state that commands share.
 #[derive(Clone, Copy)]

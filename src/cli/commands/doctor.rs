@@ -52,7 +52,7 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
         .cloned()
         .collect();
     let mut checks = host::checks(args.backend.into());
-    match crate::run::download_binaries(&plans, cancel).await {
+    match trialnet_run::download_binaries(&plans, cancel).await {
         None => return Ok(exit::INTERRUPTED),
         Some(downloaded) => checks.extend(downloaded.err().map(|error| CheckResult::error("download", &error))),
     }

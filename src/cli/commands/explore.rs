@@ -22,6 +22,7 @@ use super::options::{Backend, ClusterArgs};
 use super::scenarios::LoadArgs;
 use super::session::parse_duration;
 use crate::error::{CommandError, Result};
+use crate::search::TrialRunner;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExploreArgs {
@@ -164,7 +165,7 @@ async fn explore(args: &ExploreArgs, generator: Arc<Generator>, store: &Store, c
     }
     let runner = CandidateRunner {
         generator,
-        scenarios: Arc::new(options),
+        scenarios: Arc::new(TrialRunner(options)),
         stop: context.cancel.stop.clone(),
     };
     Ok(Box::pin(Search::new(&runner, store, limits, args.seed).run()).await?)

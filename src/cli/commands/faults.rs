@@ -13,12 +13,12 @@ use trialnet_model::capability::NodeKind;
 use trialnet_model::{BackendKind, Capability};
 use trialnet_report::exit;
 use trialnet_report::ui::{Ui, paint};
+use trialnet_run::backend;
 use trialnet_scenario::fault_catalog::{self, FaultEntry};
 use trialnet_scenario::reference;
 
 use super::context::{format_definitions, format_paragraph};
 use super::options::{Backend, ReadClusterArgs};
-use crate::backend;
 use crate::error::CommandError;
 
 #[derive(Clone, Debug, Args)]

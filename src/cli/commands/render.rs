@@ -16,10 +16,10 @@ use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, PullPolicy, ScenarioPlan, env};
 use trialnet_report::exit;
+use trialnet_run::backend;
 
 use super::context::Context;
 use super::scenarios::LoadArgs;
-use crate::backend;
 use crate::error::CommandError;
 
 #[derive(Clone, Debug, Args)]
@@ -68,7 +68,7 @@ pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, C
         return Err(CommandError::usage("--namespace can be repeated only with --agents"));
     };
     // The tag of an image depends on its binary.
-    let Some(downloaded) = crate::run::download_binaries(plan.networks(), cancel).await else {
+    let Some(downloaded) = trialnet_run::download_binaries(plan.networks(), cancel).await else {
         return Ok(exit::INTERRUPTED);
     };
     downloaded?;
@@ -299,7 +299,7 @@ mod tests {
              [services.relayer]\nbinary = 'sleep'\nargs = '{{{{ networks.hub.nodes[0].rpc }}}}'\n\
              [[steps]]\nwait = '1s'\n"
         );
-        let options = crate::run::options(BackendKind::Kubernetes, Some(1));
+        let options = trialnet_run::validation_options(BackendKind::Kubernetes, Some(1));
         let runs = trialnet_scenario::load_all_text("two.toml", &text, &options).unwrap();
         for (namespace, expected) in [
             (None, ["trialnet-two-zone-00000001", "trialnet-two-hub-00000002"]),

@@ -24,6 +24,8 @@ use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::text::prefixed;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{exit, markdown, repeated};
+use trialnet_run::detached::{DEFAULT_LIFETIME, Detached, Detachment};
+use trialnet_run::{Mode, RunOptions, RunOutcome, detached};
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 use trialnet_tasks as tasks;
 
@@ -33,10 +35,8 @@ use super::scenarios::{FileRun, LoadArgs, print_diagnostics};
 use super::shard::Shard;
 use super::status::render_with_commands;
 use super::watch;
-use crate::detached::{self, DEFAULT_LIFETIME, Detached, Detachment};
 use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};
-use crate::run::{self, Mode, RunOptions, RunOutcome};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RunArgs {
@@ -324,7 +324,7 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &
 
 /// Creates the directory of a suite, and makes it the latest.
 fn create_suite(args: &RunArgs) -> Result<Suite> {
-    let default = || run_dir::default_path(Path::new(""), "suite", SystemTime::now(), &run::run_id());
+    let default = || run_dir::default_path(Path::new(""), "suite", SystemTime::now(), &trialnet_run::run_id());
     let dir = args
         .dir
         .clone()
@@ -428,7 +428,7 @@ fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
 
 /// Parses a run's scenario text again for the next repetition, which gets a new seed unless one is set.
 fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileRun, Diagnostics> {
-    let options = run::options(args.backend.into(), args.seed);
+    let options = trialnet_run::validation_options(args.backend.into(), args.seed);
     let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;
     let same = runs.into_iter().find(|run| run.plan.name() == loaded.plan.name());
     let mut reloaded = same.unwrap_or_else(|| loaded.clone());
@@ -485,7 +485,7 @@ async fn run_once(
         .filter_map(|plan| plan.network.data.save.clone())
         .collect();
     let outcome = match args.hold {
-        Hold::Never => Box::pin(run::run(loaded, options, show))
+        Hold::Never => Box::pin(trialnet_run::run(loaded, options, show))
             .await
             .map_err(CommandError::during_run),
         Hold::OnFailure => Box::pin(run_and_hold(loaded, options, show, &ui)).await,

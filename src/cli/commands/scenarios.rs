@@ -13,7 +13,6 @@ use trialnet_scenario::{Diagnostics, Inputs, LoadedScenario, RenderStyle, Severi
 use super::files::select;
 use super::options::{ClusterFileArg, ParamArgs};
 use crate::error::{CommandError, Result, UsageContext};
-use crate::run;
 
 /// The maximum number of run names that an error message lists.
 const MAX_NAMES: usize = 20;
@@ -58,7 +57,7 @@ impl LoadArgs {
         seed: Option<u64>,
         ui: &Ui,
     ) -> Result<Vec<LoadedScenario>> {
-        let runs = load_file_with(file, &self.inputs(), &run::options(backend, seed));
+        let runs = load_file_with(file, &self.inputs(), &trialnet_run::validation_options(backend, seed));
         let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
         if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
             print_diagnostics(&run.warnings, ui);
@@ -74,7 +73,7 @@ impl LoadArgs {
     /// scenario.
     pub(super) fn load_example(&self, ui: &Ui) -> Result<ScenarioPlan> {
         let text = "name = 'example'\nnetwork = { chain = 'devnode', validators = 1 }";
-        let options = run::options(BackendKind::Kubernetes, None);
+        let options = trialnet_run::validation_options(BackendKind::Kubernetes, None);
         match load_text_with("the example scenario", text, &self.inputs(), &options) {
             Ok(mut runs) => Ok(runs.remove(0).plan),
             Err(errors) => Err(reject_scenario(&errors, ui)),
@@ -85,7 +84,7 @@ impl LoadArgs {
     fn inputs(&self) -> Inputs {
         Inputs {
             assignments: self.params.assignments(),
-            ..run::host_inputs(self.cluster_file.path.clone())
+            ..trialnet_run::host_inputs(self.cluster_file.path.clone())
         }
     }
 
@@ -167,7 +166,7 @@ impl LoadArgs {
             has_more_steps: true,
             ..self.inputs()
         };
-        let runs = load_file_with(file, &inputs, &run::options(backend, seed));
+        let runs = load_file_with(file, &inputs, &trialnet_run::validation_options(backend, seed));
         let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
         self.check_assignments(&runs)?;
         let mut runs: Vec<_> = runs.into_iter().map(|run| (file.to_owned(), run)).collect();

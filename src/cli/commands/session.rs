@@ -21,6 +21,8 @@ use trialnet_report::run_dir::{relative_path, short_path};
 use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::text::keyword;
 use trialnet_report::ui::{Ui, paint};
+use trialnet_run::detached::{Detached, Detachment};
+use trialnet_run::{Mode, detached};
 use trialnet_scenario::script::{PreparedNodes, PreparedResource, to_session};
 use trialnet_state::StateDir;
 
@@ -29,9 +31,7 @@ use super::options::{Backend, ClusterArgs};
 use super::run::{link_latest_at_start, print_leftovers};
 use super::scenarios::{LoadArgs, reject_scenario};
 use super::status::render_with_commands;
-use crate::detached::{self, Detached, Detachment};
 use crate::error::{CommandError, Result};
-use crate::run::Mode;
 
 /// How long an event that precedes a response may arrive after it.
 const EVENT_DELAY: Duration = Duration::from_secs(1);
@@ -176,7 +176,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let loaded = args
         .load
         .load_for_session(&args.file, args.backend.into(), args.seed, ui)?;
-    let validation = crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed()));
+    let validation = trialnet_run::validation_options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let mut session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
     if loaded
         .plan

@@ -15,6 +15,7 @@ use super::context::Context;
 use super::options::ClusterArgs;
 use super::plan::schedule_table;
 use crate::error::{CommandError, Result, UsageContext};
+use crate::search::TrialRunner;
 
 const OUTPUT_HELP: &str = "choose another file with -o";
 
@@ -75,8 +76,8 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     }
     let options = ShrinkOptions {
         budget,
-        dir: Path::new(HOME).join(format!("shrink-{}", crate::run::run_id())),
-        runner: Arc::new(context.run_options(None, args.cluster.flags())),
+        dir: Path::new(HOME).join(format!("shrink-{}", trialnet_run::run_id())),
+        runner: Arc::new(TrialRunner(context.run_options(None, args.cluster.flags()))),
         stop: context.cancel.stop.clone(),
     };
     ui.err(&format!(

@@ -30,10 +30,11 @@ fn list_crates() -> Vec<String> {
 }
 
 #[test]
-fn only_the_cli_knows_the_built_in_chains() {
+fn only_the_top_crates_know_the_built_in_chains() {
     let mut users = list_crates();
     users.retain(|directory| direct_dependencies(directory).contains("chains"));
-    assert_eq!(users, ["cli"], "take a `Chain` or a `ChainSet` as an argument");
+    users.sort();
+    assert_eq!(users, ["cli", "run"], "take a `Chain` or a `ChainSet` as an argument");
 }
 
 #[test]

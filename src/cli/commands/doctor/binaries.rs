@@ -6,9 +6,9 @@ use trialnet_chains::{Registry, chain_by_name};
 use trialnet_kubernetes::image::{Platform, is_foreign, is_script};
 use trialnet_model::definition::spec::Program;
 use trialnet_model::{BackendKind, Plan, Provider};
+use trialnet_run::find_installed_version;
 
 use super::CheckResult;
-use crate::installed::find_installed_version;
 
 /// Returns, for each chain that is installed, the binary that a scenario without a version runs.
 pub(super) fn list_installed() -> impl Iterator<Item = CheckResult> {

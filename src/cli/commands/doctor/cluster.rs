@@ -15,9 +15,9 @@ use trialnet_kubernetes::{access, check_installed_agents, dry_run, image, inspec
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{ObserveFrom, Plan, Provider, Resources, count};
+use trialnet_run::backend::used_features;
 
 use super::CheckResult;
-use crate::backend::used_features;
 use crate::commands::render::{PodImages, network_options, objects_with_images};
 
 /// Checks the cluster that the `networks` would use, which are an example unless the user `has_scenario`. Returns the
@@ -130,7 +130,7 @@ async fn check_admission(api: &Api, plan: &Plan, shared: Option<&str>, platform:
     let name = "admission";
     let exe = std::env::current_exe().unwrap_or_default();
     let images = |specs: &[_]| PodImages::choose(plan, specs, platform, &exe);
-    let (objects, options) = match objects_with_images(plan, &crate::run::run_id(), &[], shared, images) {
+    let (objects, options) = match objects_with_images(plan, &trialnet_run::run_id(), &[], shared, images) {
         Ok(rendered) => rendered,
         // Other checks report a missing binary or image.
         Err(error) => {
@@ -156,7 +156,7 @@ async fn check_admission(api: &Api, plan: &Plan, shared: Option<&str>, platform:
 
 /// Checks the node agents that a network would use: the installed ones, or else the admission of its own.
 async fn check_node_agent(api: &Api, plan: &Plan, shared: Option<&str>, platform: Platform) -> CheckResult {
-    let (run, exe) = (crate::run::run_id(), std::env::current_exe().unwrap_or_default());
+    let (run, exe) = (trialnet_run::run_id(), std::env::current_exe().unwrap_or_default());
     let existing = plan
         .network
         .attach

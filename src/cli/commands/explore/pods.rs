@@ -6,12 +6,12 @@ use std::time::UNIX_EPOCH;
 
 use trialnet_kubernetes::workers::{WorkerJob, WorkerSpec};
 use trialnet_report::summary::format_leftovers;
+use trialnet_run::RunOptions;
+use trialnet_run::backend::kubernetes_options;
 use trialnet_search::explore::{Limits, Store, list_programs};
 use trialnet_search::generate::{Base, Generator};
 
-use crate::backend::kubernetes_options;
 use crate::error::{CommandError, Result, UsageContext as _};
-use crate::run::RunOptions;
 
 /// The path of the base scenario in a pod.
 const BASE: &str = "/trialnet/base.toml";
@@ -38,7 +38,7 @@ pub(super) async fn explore(
         format!("explore {BASE} --dir /tmp/explore --jobs {jobs} --shrink-runs {shrink_runs} --worker-until {until}");
     let plans = generator.plans_of_all_versions();
     if image.is_none() {
-        let Some(downloaded) = crate::run::download_binaries(&plans, &options.cancel).await else {
+        let Some(downloaded) = trialnet_run::download_binaries(&plans, &options.cancel).await else {
             return Ok(());
         };
         downloaded?;
@@ -50,7 +50,7 @@ pub(super) async fn explore(
         programs: plans.iter().flat_map(|plan| list_programs(generator, plan)).collect(),
         image,
     };
-    let run_id = crate::run::run_id();
+    let run_id = trialnet_run::run_id();
     let mut job = WorkerJob::new(kubernetes_options(base.plan(), &run_id, &store.scratch_dir(), options));
     let merging = Box::pin(merge_results(&mut job, &spec, store, limits));
     let merged = options.cancel.stop.run_until_cancelled(merging).await;

@@ -78,7 +78,8 @@ mod tests {
              groups.validator = {{ role = \"validator\", count = 4 }}\n\
              groups.full = {{ role = \"full\", count = {full_nodes} }}\n[[steps]]\nwait = \"1s\"\n{more}"
         );
-        let runs = trialnet_scenario::load_all_text("a.toml", &text, &crate::run::options(backend, Some(1)));
+        let runs =
+            trialnet_scenario::load_all_text("a.toml", &text, &trialnet_run::validation_options(backend, Some(1)));
         Some(runs.ok()?.remove(0).plan)
     }
 

@@ -16,7 +16,6 @@ use trialnet_state::{Manifest, StateDir, check_saved_homes};
 
 use crate::commands::scenarios::reject_scenario;
 use crate::error::{CommandError, Result};
-use crate::run;
 
 /// How long the process of a session that has just been killed may still appear to be alive.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,7 +64,7 @@ fn load_with_data(
         }
     }
     document.set_seed(seed);
-    let options = run::options(session.plan.backend(), Some(seed));
+    let options = trialnet_run::validation_options(session.plan.backend(), Some(seed));
     let loaded = document.load("the session", &options);
     loaded.map_err(|errors| reject_mismatch(&errors, root, ui))
 }
@@ -192,7 +191,7 @@ pub(super) fn report_saved(paths: &[PathBuf], run_dir: &Path, ui: &Ui) -> Result
             let message = format!("the data was not saved; {} has {content}", shown.display());
             let help = format!(
                 "{} has the cause",
-                relative_path(&run_dir.join(crate::detached::LOG)).display()
+                relative_path(&run_dir.join(trialnet_run::detached::LOG)).display()
             );
             return Err(CommandError::new(exit::INFRASTRUCTURE, message).with_help(help));
         }

@@ -18,9 +18,21 @@ use trialnet_model::{
     Action, BackendKind, Capability, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction,
     Removal, ScenarioPlan, Start, quorum,
 };
+use trialnet_model::{Ms, env};
 use trialnet_state::StateDir;
 
-use crate::run::{RunOptions, lease};
+use crate::options::RunOptions;
+
+/// The default lease: a fault in a cluster is reverted if trialnet does not renew it for this long, as after a crash.
+const LEASE: Ms = Ms::secs(10);
+
+fn lease() -> Ms {
+    let configured = env::lease().unwrap_or_else(|error| {
+        tracing::warn!("{error}; using the default of {LEASE}");
+        None
+    });
+    configured.unwrap_or(LEASE)
+}
 
 /// Creates the backend for the network of `scenario` at `position`, without starting anything. `run_ids` has the ID of
 /// each network. The backend sends its records to `records`.
@@ -61,7 +73,7 @@ pub(crate) fn create_deployer(
 }
 
 /// Returns how a backend implements `mechanism`; `None` if it does not.
-pub(crate) const fn describe_mechanism(backend: BackendKind, mechanism: Mechanism) -> Option<&'static str> {
+pub const fn describe_mechanism(backend: BackendKind, mechanism: Mechanism) -> Option<&'static str> {
     match backend {
         BackendKind::Local | BackendKind::Memory => trialnet_local::describe_mechanism(mechanism),
         BackendKind::Kubernetes => Some(trialnet_kubernetes::capabilities::describe_mechanism(mechanism)),
@@ -69,7 +81,7 @@ pub(crate) const fn describe_mechanism(backend: BackendKind, mechanism: Mechanis
 }
 
 /// Returns the settings of the Kubernetes backend for a run with one network.
-pub(crate) fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, options: &RunOptions) -> KubernetesOptions {
+pub fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, options: &RunOptions) -> KubernetesOptions {
     let (voting, min_available) = min_available(plan).unzip();
     KubernetesOptions {
         has_own_chains: trialnet_chains::Registry::current().has_own_chains(),
@@ -96,7 +108,7 @@ pub(crate) fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, opti
 }
 
 /// Returns the features with permissions of their own that a plan uses. A step that is sent later may need others.
-pub(crate) fn used_features(plan: &Plan) -> BTreeSet<Feature> {
+pub fn used_features(plan: &Plan) -> BTreeSet<Feature> {
     let removals = plan.every_fault().flat_map(|fault| fault.disruptions().to_vec());
     let mut used: BTreeSet<_> = removals
         .filter_map(|disruption| match disruption {
@@ -135,7 +147,7 @@ pub(crate) fn used_features(plan: &Plan) -> BTreeSet<Feature> {
 ///
 /// `minAvailable` preserves a quorum even if the validators with the most voting power are evicted, in every validator
 /// set that the steps produce. A validator that only a later step starts counts as unavailable.
-pub(crate) fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
+pub fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     let nodes = &plan.network.nodes;
     if plan.kubernetes.omits_disruption_budget || plan.network.consensus == ConsensusModel::Unknown {
         return None;
@@ -206,7 +218,7 @@ mod tests {
     #[test]
     fn a_plan_needs_only_the_permissions_of_the_features_that_it_uses() {
         let features = |rest: &str| {
-            let options = crate::run::options(BackendKind::Kubernetes, Some(1));
+            let options = crate::load::validation_options(BackendKind::Kubernetes, Some(1));
             let text = format!("[network]\nchain = 'devnode'\nvalidators = 4\n{rest}");
             let runs = trialnet_scenario::load_all_text("test.toml", &text, &options).unwrap();
             used_features(runs[0].plan.first()).into_iter().collect::<Vec<_>>()

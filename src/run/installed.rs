@@ -8,7 +8,7 @@ use trialnet_chain::Chain;
 
 /// Returns the default version of `chain` if its binary is on PATH, or else the built-in version that one of its
 /// [`programs`](trialnet_chain::ChainInfo::programs) on PATH reports.
-pub(crate) fn find_installed_version(chain: &dyn Chain) -> Option<String> {
+pub fn find_installed_version(chain: &dyn Chain) -> Option<String> {
     let info = chain.info();
     if find_program(&binary_of(chain, info.default_version)?, None).is_ok() {
         return Some(info.default_version.to_owned());

@@ -29,25 +29,28 @@ use trialnet_scenario::script::to_session;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 use trialnet_tasks as tasks;
 
-use crate::run::{Launch, Mode, RunOptions, RunOutcome};
+use crate::launch::Launch;
+use crate::load::{download_binaries, validation_options};
+use crate::options::{Mode, RunOptions, RunOutcome};
 
 /// The hidden subcommand of the detached process.
 const SUBCOMMAND: &str = "run-detached";
 /// The file in the run directory that receives the standard error of the detached process.
-pub(crate) const LOG: &str = "trialnet.log";
+pub const LOG: &str = "trialnet.log";
 /// How long a network stays up by default.
-pub(crate) const DEFAULT_LIFETIME: Ms = Ms::secs(24 * 60 * 60);
+pub const DEFAULT_LIFETIME: Ms = Ms::secs(24 * 60 * 60);
 /// The interval for checking whether the owner of a run still exists.
 const OWNER_POLL: Duration = Duration::from_millis(250);
 
 /// When a detached run ends.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Detachment {
-    pub(crate) mode: Mode,
+pub struct Detachment {
+    /// Whether the run is a session, or is held if it fails.
+    pub mode: Mode,
     /// How long the network stays up after the caller has taken it over.
-    pub(crate) lifetime: Ms,
+    pub lifetime: Ms,
     /// The process whose exit interrupts the run.
-    pub(crate) owner: Option<ProcessId>,
+    pub owner: Option<ProcessId>,
 }
 
 /// The input of the detached process.
@@ -73,7 +76,7 @@ enum Message {
 }
 
 /// The state in which [`start`] leaves a run.
-pub(crate) enum Detached {
+pub enum Detached {
     /// A session is ready for steps.
     Ready(RunHandle),
     /// The verdict is final, and the network is still up.
@@ -107,7 +110,7 @@ pub async fn up(loaded: &LoadedScenario, options: RunOptions) -> Result<RunHandl
     let session = to_session(
         loaded,
         &[],
-        &crate::run::options(loaded.plan.backend(), Some(loaded.plan.seed())),
+        &validation_options(loaded.plan.backend(), Some(loaded.plan.seed())),
     )?;
     let detachment = Detachment {
         mode: Mode::Session,
@@ -121,7 +124,7 @@ pub async fn up(loaded: &LoadedScenario, options: RunOptions) -> Result<RunHandl
 }
 
 /// Starts a run in a new process, and passes its events to `watch` until it is ready, held or over.
-pub(crate) async fn start(
+pub async fn start(
     loaded: LoadedScenario,
     options: RunOptions,
     detachment: Detachment,
@@ -129,7 +132,7 @@ pub(crate) async fn start(
 ) -> Result<Detached, ControlError> {
     const FAILURE: &str = "cannot communicate with the run's process";
     // Only this process can show the progress. If it is interrupted, so is the run.
-    let downloaded = crate::run::download_binaries(loaded.plan.networks(), &options.cancel).await;
+    let downloaded = download_binaries(loaded.plan.networks(), &options.cancel).await;
     downloaded.transpose()?;
     let mut command = Command::new(&options.exe);
     command.arg(SUBCOMMAND).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -186,7 +189,7 @@ async fn forward_cancellation(cancel: Cancel, pid: u32) {
 }
 
 /// The main function of the detached process. Returns its exit code.
-pub(crate) async fn serve(exe: &Path, cancel: &Cancel) -> u8 {
+pub async fn serve(exe: &Path, cancel: &Cancel) -> u8 {
     // Closing the caller's terminal must not end the run.
     if let Err(error) = nix::unistd::setsid() {
         tracing::debug!("cannot leave the caller's Unix session: {error}");
