@@ -7,13 +7,13 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_model::duration::format_exact;
 use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
 use trialnet_model::random::SeededRng;
 use trialnet_model::{Capability, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
 
 use crate::fault_type::FaultType;
-use crate::raw::write_duration;
 use crate::step::{FaultDraft, FaultSpec};
 
 /// The kinds of a schedule without `kinds`. They need no privileges.
@@ -115,7 +115,7 @@ impl Drawn {
         let kubelet_restarts = name == "kill" && !plan.all_nodes_have(Capability::Supervisor);
         match name {
             _ if kubelet_restarts => draft = draft.with("restart", "kubelet"),
-            "delay" => draft = draft.with("latency", write_duration(latency)),
+            "delay" => draft = draft.with("latency", format_exact(latency)),
             "packet_loss" => draft = draft.with("percent", rng.between(params.percent.0, params.percent.1) as u32),
             ONE_WAY => draft = draft.with("direction", "one-way"),
             "twin" => duration = duration * TWIN_DURATION_FACTOR,

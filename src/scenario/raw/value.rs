@@ -435,15 +435,6 @@ pub(crate) fn to_number(digits: &str) -> DeValue<'static> {
     DeValue::parse(text).map_or(DeValue::String(text.into()), Spanned::into_inner)
 }
 
-/// Writes a duration exactly, in the scenario syntax and without quotes.
-pub(crate) fn write_duration(time: Ms) -> String {
-    if time.0.is_multiple_of(1000) {
-        format!("{}s", time.0 / 1000)
-    } else {
-        format!("{}ms", time.0)
-    }
-}
-
 /// A list of node selectors: `"validator-0"`, `"group:validator"`, `"role:full"`, `"cluster:CONTEXT"`, `"all"` or
 /// `"@id"` (the targets of an earlier fault). A leading `!` excludes the matching nodes.
 pub(crate) type Selectors = Vec<At<String>>;

@@ -6,11 +6,11 @@ use serde::de::Error as _;
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use toml::{Table, Value};
+use trialnet_model::duration::format_exact;
 use trialnet_model::{Fault, FaultDuration, LinkSet, Ms, NodeName, Plan};
 
 use super::notation::duration;
 use crate::fault_type::FaultType;
-use crate::raw::write_duration;
 
 /// A fault without its targets.
 #[derive(Clone, Debug, PartialEq)]
@@ -173,7 +173,7 @@ impl Serialize for FaultKeys<'_> {
             table.serialize_entry(key, value)?;
         }
         if let Some(time) = draft.duration {
-            table.serialize_entry("for", &write_duration(time))?;
+            table.serialize_entry("for", &format_exact(time))?;
         }
         table.end()
     }

@@ -5,11 +5,12 @@ pub(super) mod duration {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
     use trialnet_model::Ms;
+    use trialnet_model::duration::format_exact;
 
-    use crate::raw::{parse_duration, write_duration};
+    use crate::raw::parse_duration;
 
     pub(crate) fn serialize<S: Serializer>(time: &Ms, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&write_duration(*time))
+        serializer.serialize_str(&format_exact(*time))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ms, D::Error> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::duration::format_exact;
 use trialnet_model::random::SeededRng;
 use trialnet_model::{Action, Capability, Chaos, Fault, FaultDuration, Ms, Plan, ScheduledFault, Targets};
 
@@ -22,7 +23,7 @@ use crate::compose::listing::Listing;
 use crate::diag::{Problem, Span, did_you_mean};
 use crate::fault_type::FaultType;
 use crate::fault_type::{AnyFault, ParsedFault};
-use crate::raw::{self, At, OptionalKey as _, write_duration};
+use crate::raw::{self, At, OptionalKey as _};
 use crate::source::Source;
 use crate::step::{FaultSpec, ScheduledSpec};
 
@@ -202,7 +203,7 @@ fn warn_of_missing_faults(
             "a fault occupies its targets for up to {sustainable}, including a `margin` of {} to catch up; write \
              `every = \"{}\"`, shorten `for`, or add validators",
             draw.margin,
-            write_duration(sustainable)
+            format_exact(sustainable)
         )
     } else if !plan.all_nodes_have(Capability::Supervisor) {
         format!("an attached pod is killed at most {MAX_KUBELET_RESTARTS} times; shorten `duration`, or add `kinds`")
@@ -232,7 +233,7 @@ fn warn_of_unused_kinds(
     }
     let help = if is_short {
         let enough = draw.sustainable_interval(plan).max(draw.every.unwrap_or_default()) * kinds as u64;
-        let enough = write_duration(enough);
+        let enough = format_exact(enough);
         format!("the schedule is too short for {kinds} kinds; they all fit in `duration = \"{enough}\"`")
     } else {
         "such a fault would exceed the budget on every target; add validators, or list only the other `kinds`"
