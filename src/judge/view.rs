@@ -127,20 +127,17 @@ impl View {
 
     /// Returns the times at which a fault or a node's time to catch up expires.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Ms> {
-        let faults = self.faults.iter().flat_map(|tracked| {
-            let reverted = tracked.revert_verified().filter(|_| tracked.recovered().is_none());
-            [
-                reverted.map(|at| at + tracked.recovery_timeout()),
-                tracked.certain_until(),
-            ]
-        });
-        let joining = self
+        let of_faults = self
+            .faults
+            .iter()
+            .flat_map(|tracked| [tracked.recovery_deadline(), tracked.certain_until()]);
+        let of_joining_nodes = self
             .quorum
             .liveness()
             .absent
             .iter()
             .map(|node| self.nodes[*node].join_by());
-        faults.chain(joining).flatten()
+        of_faults.chain(of_joining_nodes).flatten()
     }
 
     /// Returns the sample that the latest record has added, with its node.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::{Capability, Ms, Node};
+use trialnet_model::{Capability, Ms, Plan};
 
 use crate::view::chain::Chain;
 use crate::view::faults::Faults;
 use crate::view::faults::track::FaultTrack;
-use crate::view::nodes::{NodeId, NodeTrack, Nodes};
+use crate::view::nodes::{NodeId, Nodes};
 use crate::view::run::Run;
 
 /// How long nodes must fail their polls together to count as unavailable at the same time. Trialnet may reach a new pod
@@ -23,6 +23,13 @@ pub(crate) struct ExcessOutage {
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) since: Ms,
     pub(crate) until: Ms,
+}
+
+/// The time for which one node has failed its polls so far.
+struct Outage {
+    node: NodeId,
+    since: Ms,
+    until: Ms,
 }
 
 /// A difference between the chain's voting powers and those of the scenario.
@@ -53,42 +60,60 @@ impl PowerMismatch {
 
 /// Returns the outage of an active rollout that exceeds its `max_unavailable` for [`MIN_OVERLAP`].
 pub(super) fn find_excess_outage(run: &Run, nodes: &Nodes, faults: &Faults) -> Option<ExcessOutage> {
-    let mut active = faults.iter().filter(|tracked| tracked.is_declared());
-    active.find_map(|rollout| {
-        let limit = rollout.fault().max_unavailable?;
+    for rollout in faults.iter().filter(|tracked| tracked.is_declared()) {
+        let Some(limit) = rollout.fault().max_unavailable else {
+            continue;
+        };
         let outages = list_outages(run, nodes, faults, rollout);
-        outages.iter().find_map(|&(_, since, _)| {
-            let covering = (outages.iter()).filter(|(_, from, to)| *from <= since && *to >= since + MIN_OVERLAP);
-            let (nodes, ends): (Vec<NodeId>, Vec<Ms>) = covering.map(|(node, _, to)| (*node, *to)).unzip();
-            let until = ends.into_iter().min()?;
-            (nodes.len() > limit).then_some(ExcessOutage {
-                step: rollout.step(),
-                limit,
-                nodes,
-                since,
-                until,
-            })
-        })
-    })
+        // The number of unavailable nodes rises only when an outage begins.
+        for &Outage { since, .. } in &outages {
+            let overlapping: Vec<&Outage> = outages
+                .iter()
+                .filter(|other| other.since <= since && other.until >= since + MIN_OVERLAP)
+                .collect();
+            if overlapping.len() > limit {
+                return Some(ExcessOutage {
+                    step: rollout.step(),
+                    limit,
+                    nodes: overlapping.iter().map(|outage| outage.node).collect(),
+                    since,
+                    until: overlapping.iter().map(|outage| outage.until).min()?,
+                });
+            }
+        }
+    }
+    None
 }
 
-/// Returns the unavailable targets of a rollout, each with the start and the end of its outage so far. Nodes that
-/// another fault targets do not count.
-fn list_outages(run: &Run, nodes: &Nodes, faults: &Faults, rollout: &FaultTrack) -> Vec<(NodeId, Ms, Ms)> {
-    let has_other_fault = |node: NodeId| {
-        let mut others = faults.iter().filter(|other| other.id() != rollout.id());
-        others.any(|other| {
-            // A node that has responded since a fault was reverted is no longer down because of that fault.
-            let is_active = other.revert_verified().is_none() && other.may_be_in_effect(run.now());
-            other.impact().explains_rpc_failure() && is_active && other.applies_to(node)
-        })
+/// Returns the outages of a rollout's targets. Nodes that another fault targets do not count.
+fn list_outages(run: &Run, nodes: &Nodes, faults: &Faults, rollout: &FaultTrack) -> Vec<Outage> {
+    let Some(planned) = rollout.planned() else {
+        return Vec::new();
     };
-    let outage = |node: &NodeId| {
-        let streak = nodes[*node].polls().rpc_failure()?;
-        let counts = !streak.cause.is_infrastructure() && !has_other_fault(*node);
-        counts.then_some((*node, streak.first_seen.max(rollout.planned()?), streak.last))
-    };
-    rollout.targets().iter().filter_map(outage).collect()
+    let mut outages = Vec::new();
+    for &node in rollout.targets().iter() {
+        let Some(streak) = nodes[node].polls().rpc_failure() else {
+            continue;
+        };
+        if streak.cause.is_infrastructure() || has_other_fault(run, faults, rollout, node) {
+            continue;
+        }
+        outages.push(Outage {
+            node,
+            since: streak.first_seen.max(planned),
+            until: streak.last,
+        });
+    }
+    outages
+}
+
+/// Whether a fault other than `rollout` may keep `node` from responding.
+fn has_other_fault(run: &Run, faults: &Faults, rollout: &FaultTrack, node: NodeId) -> bool {
+    faults.iter().any(|other| {
+        // A node that has responded since a fault was reverted is no longer down because of that fault.
+        let is_active = other.revert_verified().is_none() && other.may_be_in_effect(run.now());
+        other.id() != rollout.id() && is_active && other.impact().explains_rpc_failure() && other.applies_to(node)
+    })
 }
 
 /// Compares the chain's voting powers with the scenario's, after `node` has `reported` its validator set.
@@ -100,14 +125,15 @@ pub(super) fn find_power_mismatch(
     reported: &BTreeMap<String, u64>,
 ) -> Option<PowerMismatch> {
     let network = &run.plan().network;
-    let is_foreign = || reported.keys().all(|name| nodes.id_of(name).is_none());
-    if network.knows_keys() && run.ready().is_none() && !network.data.directories.is_empty() && is_foreign() {
-        Some(PowerMismatch::OtherValidators(reported.len()))
-    } else if network.knows_keys() {
-        find_jailed(run, nodes, chain)
-    } else {
-        compare_attached_powers(run, node, reported)
+    if !network.knows_keys() {
+        return compare_attached_powers(run, node, reported);
     }
+    // The observer reports a key under the name of its node, so a set without such a name is another chain's.
+    let starts_from_data = run.ready().is_none() && !network.data.directories.is_empty();
+    if starts_from_data && reported.keys().all(|name| nodes.id_of(name).is_none()) {
+        return Some(PowerMismatch::OtherValidators(reported.len()));
+    }
+    find_jailed(run, nodes, chain)
 }
 
 fn find_jailed(run: &Run, nodes: &Nodes, chain: &Chain) -> Option<PowerMismatch> {
@@ -115,32 +141,39 @@ fn find_jailed(run: &Run, nodes: &Nodes, chain: &Chain) -> Option<PowerMismatch>
     if !plan.network.jails {
         return None;
     }
-    let reporters: Vec<&NodeTrack> = nodes
-        .chain_nodes()
-        .iter()
-        .filter(|node| !node.is_started_by_fault())
-        .collect();
-    let is_confirmed = |name: &str| {
-        let sets = reporters.iter().filter_map(|node| node.answers().validators());
-        2 * sets.filter(|set| set.power_of(name) == 0).count() > reporters.len()
-    };
-    let is_removed = |name: &str| plan.power_changes().any(|(_, node, power)| node == name && power == 0);
-    // A chaos schedule cannot declare the jailing, and checks its budget against the current powers.
-    let double_signs_in_chaos = |name: &str| {
-        let mut schedule = plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
-        schedule.any(|entry| {
-            entry.fault.impact().starts_double_signers() && entry.fault.targets.nodes().iter().any(|node| node == name)
-        })
-    };
-    let jailed = nodes.ids_where(|node_id| {
-        let Node { name, power, .. } = &plan.network.nodes[node_id.index()];
-        *power > 0
-            && chain.power(nodes, node_id) == 0
-            && is_confirmed(name)
-            && !is_removed(name)
-            && !double_signs_in_chaos(name)
+    let jailed = nodes.ids_where(|node| {
+        let planned = &plan.network.nodes[node.index()];
+        planned.power > 0
+            && chain.power(nodes, node) == 0
+            && is_powerless_for_majority(nodes, &planned.name)
+            && !may_lose_power(plan, &planned.name)
     });
-    (!jailed.is_empty()).then_some(PowerMismatch::Jailed(jailed))
+    if jailed.is_empty() {
+        return None;
+    }
+    Some(PowerMismatch::Jailed(jailed))
+}
+
+/// Whether most nodes report a validator set in which `validator` has no voting power.
+fn is_powerless_for_majority(nodes: &Nodes, validator: &str) -> bool {
+    let sets = nodes.permanent().filter_map(|node| node.answers().validators());
+    let confirmations = sets.filter(|set| set.power_of(validator) == 0).count();
+    2 * confirmations > nodes.permanent().count()
+}
+
+/// Whether the scenario itself may take the voting power of `validator` away.
+fn may_lose_power(plan: &Plan, validator: &str) -> bool {
+    if plan
+        .power_changes()
+        .any(|(_, node, power)| node == validator && power == 0)
+    {
+        return true;
+    }
+    // A chaos schedule cannot declare the jailing, and checks its budget against the current powers.
+    let mut schedule = plan.chaos.iter().flat_map(|chaos| &chaos.schedule);
+    schedule.any(|entry| {
+        entry.fault.impact().starts_double_signers() && entry.fault.targets.nodes().iter().any(|node| node == validator)
+    })
 }
 
 /// On an attached network, the number of validators must be the scenario's, and each share of the total voting power
@@ -150,25 +183,36 @@ fn compare_attached_powers(run: &Run, reporter: NodeId, reported: &BTreeMap<Stri
     if run.plan().network_has(Capability::GeneratedFiles) || network.has_external_validators() {
         return None;
     }
-    let voting = |powers: &mut dyn Iterator<Item = u64>| {
-        let mut powers: Vec<u64> = powers.filter(|power| *power > 0).collect();
-        powers.sort_unstable_by(|a, b| b.cmp(a));
-        powers
-    };
-    let declared = voting(&mut network.nodes.iter().map(|node| node.power));
-    let observed = voting(&mut reported.values().copied());
-    let sum = |powers: &[u64]| powers.iter().map(|power| u128::from(*power)).sum::<u128>();
-    let (declared_total, observed_total) = (sum(&declared), sum(&observed));
-    let near = |(a, b): (&u64, &u64)| {
-        (u128::from(*a) * observed_total).abs_diff(u128::from(*b) * declared_total) * 100
-            <= declared_total * observed_total
-    };
-    if declared.len() == observed.len() && declared.iter().zip(&observed).all(near) {
+    // It is unknown which node has which key, so the powers are paired by their rank.
+    let declared = rank_powers(network.nodes.iter().map(|node| node.power));
+    let observed = rank_powers(reported.values().copied());
+    if have_same_shares(&declared, &observed) {
         return None;
     }
     Some(PowerMismatch::Attached {
         reporter,
         declared,
         observed,
+    })
+}
+
+/// Returns the powers other than 0, in descending order.
+fn rank_powers(powers: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut powers: Vec<u64> = powers.filter(|power| *power > 0).collect();
+    powers.sort_unstable_by(|a, b| b.cmp(a));
+    powers
+}
+
+/// Whether two lists are equally long, and each entry's share of its list's total differs by at most 1%.
+fn have_same_shares(declared: &[u64], observed: &[u64]) -> bool {
+    if declared.len() != observed.len() {
+        return false;
+    }
+    let declared_total: u128 = declared.iter().copied().map(u128::from).sum();
+    let observed_total: u128 = observed.iter().copied().map(u128::from).sum();
+    declared.iter().zip(observed).all(|(declared, observed)| {
+        // Both shares are multiplied by both totals, which avoids rounding.
+        let difference = (u128::from(*declared) * observed_total).abs_diff(u128::from(*observed) * declared_total);
+        difference * 100 <= declared_total * observed_total
     })
 }

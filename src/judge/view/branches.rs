@@ -54,22 +54,28 @@ impl Branch {
     /// Compares the unread tips with the blocks that have been read by the time `now`.
     fn match_tips(&mut self, now: Ms, current_height: Option<u64>) {
         let read = self.tip();
-        // A tip that the node has left for a lower one will never be read.
-        let is_decided = |tip: &mut UnreadTip| tip.height <= read || current_height < Some(tip.height);
-        while let Some(tip) = self.unread_tips.pop_front_if(is_decided) {
-            let is_same_block = self
-                .hashes
-                .get(&tip.height)
-                .is_some_and(|hash| match tip.hash.as_str() {
-                    // A reorganization also changes the height, which the next poll would have shown.
-                    "" => now.since(tip.last_sent) <= MAX_GAP,
-                    reported => **hash == *reported,
-                });
-            if !is_same_block {
+        // A tip is decided once its height has been read. One that the node has left for a lower one will never be.
+        while let Some(tip) = self
+            .unread_tips
+            .pop_front_if(|tip| tip.height <= read || current_height < Some(tip.height))
+        {
+            if !self.contains(&tip, now) {
                 self.unseen_depth = self.unseen_depth.max(tip.depth);
             }
             self.followed_until = tip.last_sent;
         }
+    }
+
+    /// Whether the block that has been read at the height of `tip` is the one that the node reported.
+    fn contains(&self, tip: &UnreadTip, now: Ms) -> bool {
+        let Some(hash) = self.hashes.get(&tip.height) else {
+            return false;
+        };
+        if tip.hash.is_empty() {
+            // A reorganization also changes the height, which the next poll would have shown.
+            return now.since(tip.last_sent) <= MAX_GAP;
+        }
+        **hash == *tip.hash
     }
 }
 
@@ -85,18 +91,17 @@ impl Branches {
 
     /// Notes the tip in a status response of `node`. Blocks from before the network was ready do not count.
     pub(super) fn on_sample(&mut self, run: &Run, node: NodeId, sample: &Sample) {
-        if run.plan().network.records_branches() {
-            self.by_node.entry(node).or_default();
-        }
-        let is_followed = |branch: &&mut Branch| run.plan().network.records_branches() || !branch.hashes.is_empty();
-        let Some(branch) = self.by_node.get_mut(&node).filter(is_followed) else {
+        let has_blocks = self.by_node.get(&node).is_some_and(|branch| !branch.hashes.is_empty());
+        if !has_blocks && !run.plan().network.records_branches() {
             return;
-        };
+        }
+        let branch = self.by_node.entry(node).or_default();
         if run.ready().is_none() {
             return;
         }
         let depth = sample.height.saturating_sub(branch.tip().max(run.ready_height()));
         match branch.unread_tips.back_mut() {
+            // The observer has read every block that the node has.
             None if depth == 0 => branch.followed_until = sample.sent,
             Some(tip) if tip.height == sample.height && tip.hash == sample.hash => tip.last_sent = sample.sent,
             _ => branch.unread_tips.push_back(UnreadTip {
@@ -150,33 +155,50 @@ impl Branches {
     }
 
     /// Returns the lowest height at which two nodes have different blocks; `None` if one branch extends the other.
-    fn fork_height(&self, node: NodeId, j: NodeId) -> Option<u64> {
-        let other = &self.by_node.get(&j)?.hashes;
-        let common = self.by_node.get(&node)?.hashes.range(..=self.tip(j)).rev();
-        let differing = common.take_while(|(height, hash)| other.get(height).is_some_and(|known| known != *hash));
-        differing.last().map(|(height, _)| *height)
+    fn fork_height(&self, node: NodeId, other: NodeId) -> Option<u64> {
+        let own = self.by_node.get(&node)?;
+        let other = self.by_node.get(&other)?;
+        let mut fork = None;
+        // Below a common block, all blocks are common.
+        for (height, hash) in own.hashes.range(..=other.tip()).rev() {
+            if other.hashes.get(height).is_none_or(|known| known == hash) {
+                break;
+            }
+            fork = Some(*height);
+        }
+        fork
     }
 
     /// Returns the responding nodes that agree with `node` up to the height `limit`, including that node.
     fn supporters(&self, nodes: &Nodes, node: NodeId, limit: u64) -> Vec<NodeId> {
-        nodes.ids_where(|j| nodes[j].is_responding() && self.fork_height(node, j).is_none_or(|height| height > limit))
+        nodes.ids_where(|other| {
+            nodes[other].is_responding() && self.fork_height(node, other).is_none_or(|height| height > limit)
+        })
     }
 
-    /// Returns a node whose branch `node_id` has yet to join, and the height at which the two differ, up to `limit`.
+    /// Returns a key that is greater for a branch that prevails: the number of its supporters, and then its length.
+    fn rank(&self, nodes: &Nodes, node: NodeId, limit: u64) -> (usize, u64) {
+        (self.supporters(nodes, node, limit).len(), self.tip(node))
+    }
+
+    /// Returns a node whose branch `node` has yet to join, and the height at which the two differ, up to `limit`.
     /// The branch with more nodes prevails, and then the longer one. In a tie, both sides have yet to join.
-    pub(super) fn find_rival(&self, nodes: &Nodes, node_id: NodeId, limit: u64) -> Option<(NodeId, u64)> {
-        let rank = |node| (self.supporters(nodes, node, limit).len(), self.tip(node));
-        let mut responding = nodes.ids_where(|j| nodes[j].is_responding()).into_iter();
-        responding.find_map(|j| {
-            let height = self.fork_height(node_id, j).filter(|height| *height <= limit)?;
-            (rank(j) >= rank(node_id)).then_some((j, height))
-        })
+    pub(super) fn find_rival(&self, nodes: &Nodes, node: NodeId, limit: u64) -> Option<(NodeId, u64)> {
+        for other in nodes.ids_where(|other| nodes[other].is_responding()) {
+            if let Some(height) = self.fork_height(node, other)
+                && height <= limit
+                && self.rank(nodes, other, limit) >= self.rank(nodes, node, limit)
+            {
+                return Some((other, height));
+            }
+        }
+        None
     }
 
     /// Whether no responding node is further along the branch of `node`.
     pub(super) fn is_at_tip(&self, nodes: &Nodes, node: NodeId) -> bool {
         self.supporters(nodes, node, u64::MAX)
             .iter()
-            .all(|j| nodes[*j].height() <= nodes[node].height())
+            .all(|other| nodes[*other].height() <= nodes[node].height())
     }
 }

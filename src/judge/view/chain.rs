@@ -49,8 +49,17 @@ pub(crate) struct Chain {
     /// validator goes down, the quorum height stays the same until the trailing one has reached it, although the chain
     /// grows. Unlike `synced`, this needs no fault, and so counts as progress only while the highest height grows.
     grew_during_catch_up: Ms,
-    /// By node index: the node's highest height since it last moved to a shorter branch, and when it did so.
-    branch_heights: Vec<(u64, Ms)>,
+    /// By node index.
+    branch_heights: Vec<BranchHeight>,
+}
+
+/// A node's progress on its current branch.
+#[derive(Clone, Copy, Debug, Default)]
+struct BranchHeight {
+    /// The node's highest height since it last moved to a shorter branch.
+    height: u64,
+    /// Just after it did so; 0 if it never has.
+    changed: Ms,
 }
 
 impl Chain {
@@ -58,7 +67,7 @@ impl Chain {
         let mut chain = Self {
             net: net_of(plan),
             finality_depth: trialnet_model::quorum::effects::finality_depth(plan),
-            branch_heights: vec![(0, Ms(0)); nodes.iter().len()],
+            branch_heights: vec![BranchHeight::default(); nodes.iter().len()],
             ..Self::default()
         };
         chain.voters = nodes.ids_where(|node| chain.key_power(node) > 0);
@@ -150,6 +159,7 @@ impl Chain {
         }
         self.track_branch(run, quorum, node, sample);
         let polls = nodes[node].polls();
+        // The rest applies only to a sample that has raised the node's highest height.
         if polls.grew() != sample.sent || polls.max_height() != sample.height {
             return;
         }
@@ -170,17 +180,17 @@ impl Chain {
     /// Tracks progress of `node` below the quorum height. After a reorganization, or if the nodes of the longest
     /// branch are down, new blocks repeat earlier heights. After a fault, a validator may have to sync before it votes.
     fn track_branch(&mut self, run: &Run, quorum: &Quorum, node: NodeId, sample: &Sample) {
-        let (height, changed) = &mut self.branch_heights[node.index()];
+        let branch = &mut self.branch_heights[node.index()];
         // Heights may repeat only once per new block or fault, so that a head that alternates is not progress.
-        let may_change_branch = *changed <= self.max_grew.max(quorum.liveness().since);
-        if sample.height < *height && may_change_branch {
-            *height = sample.height;
-            *changed = run.now() + Ms(1);
+        let may_change_branch = branch.changed <= self.max_grew.max(quorum.liveness().since);
+        if sample.height < branch.height && may_change_branch {
+            branch.height = sample.height;
+            branch.changed = run.now() + Ms(1);
         }
-        if sample.height <= *height {
+        if sample.height <= branch.height {
             return;
         }
-        *height = sample.height;
+        branch.height = sample.height;
         if self.net.consensus.builds_without_quorum() || self.net.consensus.can_diverge() {
             self.quorum_grew = self.quorum_grew.max(sample.sent);
         } else if quorum.liveness().needs_recovering_nodes
@@ -219,45 +229,45 @@ impl Chain {
         has_every_block: impl Fn(&NodeTrack) -> bool,
     ) -> Option<u64> {
         let above: BTreeSet<u64> = heights.filter(|height| *height > self.quorum_height).collect();
-        let has_quorum = |height: &u64| {
-            let has_reached =
-                |node: &&NodeId| nodes[**node].polls().max_height() >= *height || has_every_block(&nodes[**node]);
-            let reached: Vec<usize> = to_indices(self.voters.iter().filter(has_reached));
-            let mut declared = quorum.safety().declared_quorums.iter();
-            can_build_blocks(&self.net, &reached)
-                || declared.any(|quorum| quorum.iter().all(|node| reached.contains(node)))
-        };
-        above.into_iter().take_while(has_quorum).last()
+        let mut best = None;
+        for height in above {
+            let reached = self.voters.iter().filter(|node| {
+                let track = &nodes[**node];
+                track.polls().max_height() >= height || has_every_block(track)
+            });
+            // No more nodes have reached any greater height.
+            if !self.is_quorum(quorum, &to_indices::<Vec<_>>(reached)) {
+                break;
+            }
+            best = Some(height);
+        }
+        best
+    }
+
+    /// Whether the nodes with these indices can build blocks, by the calculation or because a step declares so.
+    fn is_quorum(&self, quorum: &Quorum, indices: &[usize]) -> bool {
+        let mut declared = quorum.safety().declared_quorums.iter();
+        can_build_blocks(&self.net, indices)
+            || declared.any(|members| members.iter().all(|node| indices.contains(node)))
     }
 
     /// Updates the voting powers from the validator set that most nodes last reported.
     pub(super) fn update_powers(&mut self, run: &Run, nodes: &Nodes, quorum: &Quorum) {
-        // The number of nodes that report each distinct set, and its report at the greatest height.
-        let mut tally: Vec<(usize, &ReportedValidators)> = Vec::new();
-        let reporters = nodes.chain_nodes().iter().filter(|node| !node.is_started_by_fault());
-        for set in reporters.filter_map(|node| node.answers().validators()) {
-            match tally.iter_mut().find(|(_, known)| known.hash == set.hash) {
-                Some((count, latest)) => {
-                    *count += 1;
-                    *latest = std::cmp::max_by_key(*latest, set, |set| set.height);
-                }
-                None => tally.push((1, set)),
-            }
-        }
-        let Some((_, set)) = tally.into_iter().max_by_key(|(count, set)| (*count, set.height)) else {
+        let Some(set) = find_prevailing_set(nodes) else {
             return;
         };
-        let mut powers: Vec<_> = nodes
+        let mut powers: Vec<u64> = nodes
             .chain_nodes()
             .iter()
             .map(|node| set.power_of(node.name()))
             .collect();
-        let sum = |powers: &mut dyn Iterator<Item = &u64>| powers.fold(0, |sum: u64, power| sum.saturating_add(*power));
-        let foreign = sum(&mut set.powers.values()).saturating_sub(sum(&mut powers.iter()));
-        powers.push(foreign);
+        // Keys that belong to no node count toward the total, as one further validator.
+        let total = set.powers.values().copied().fold(0, u64::saturating_add);
+        let of_nodes = powers.iter().copied().fold(0, u64::saturating_add);
+        powers.push(total.saturating_sub(of_nodes));
         if powers != self.net.powers {
             self.net.powers = powers;
-            self.voters = nodes.ids_where(|node_id| self.key_power(node_id) > 0);
+            self.voters = nodes.ids_where(|node| self.key_power(node) > 0);
             self.update_quorum_height(nodes, quorum, run.now());
         }
     }
@@ -268,7 +278,7 @@ impl Chain {
         let responded = nodes
             .iter()
             .all(|node| !node.started() || node.polls().last().is_some());
-        run.ready().is_some() || self.quorum_height > 0 && responded
+        run.ready().is_some() || (self.quorum_height > 0 && responded)
     }
 
     /// Whether a newly started node at `height` has caught up.
@@ -282,42 +292,49 @@ impl Chain {
     /// The proof is a set of nodes, large enough to block a quorum, that were observed without a higher block. A node
     /// whose process has exited counts as observed now, and so does a paused one if no node has a higher block.
     pub(crate) fn height_confirmed_until(&self, run: &Run, nodes: &Nodes, quorum: &Quorum, height: u64) -> Option<Ms> {
-        let unchanged_until = |node: &NodeTrack| {
-            let last = node.polls().last().map(|observed| observed.sent);
-            // A node that exited unobserved may have followed the chain until then.
-            let is_recent = |at| run.now().since(at) <= quorum.stall_limit(run);
-            let process = node.process();
-            let is_dead = process.alive() == Some(false) && !process.exited_unobserved().is_some_and(is_recent);
-            let is_paused = process.alive() == Some(true) && quorum.safety().stopped.contains(&node.id());
-            let until = if is_dead || is_paused && height >= self.max_height {
-                Some(run.now())
-            } else {
-                last
-            };
-            until.filter(|_| node.polls().max_height() <= height)
-        };
-        // Keys that belong to no node are not observed, so their votes cannot be relied on.
-        let is_blocked = |until: &Ms| {
-            let is_unproven = |node_id: &&NodeId| {
-                unchanged_until(&nodes[**node_id]) < Some(*until) && !nodes[**node_id].is_started_by_fault()
-            };
-            !can_build_blocks(&self.net, &to_indices::<Vec<_>>(self.voters.iter().filter(is_unproven)))
-        };
-        let mut times: Vec<Ms> = self
+        let confirmations: Vec<(NodeId, Option<Ms>)> = self
             .voters
             .iter()
-            .filter_map(|node_id| unchanged_until(&nodes[*node_id]))
+            .map(|node| (*node, self.node_confirmed_until(run, quorum, &nodes[*node], height)))
             .collect();
+        let mut times: Vec<Ms> = confirmations.iter().filter_map(|(_, until)| *until).collect();
         times.sort_unstable();
-        times[..times.partition_point(is_blocked)].last().copied()
+        // The later the time, the fewer nodes confirm it, so the proven times come first.
+        let proven = times.partition_point(|time| {
+            // Keys that belong to no node are not observed, so their votes cannot be relied on.
+            let unconfirmed: Vec<usize> = confirmations
+                .iter()
+                .filter(|(node, until)| *until < Some(*time) && !nodes[*node].is_started_by_fault())
+                .map(|(node, _)| node.index())
+                .collect();
+            !can_build_blocks(&self.net, &unconfirmed)
+        });
+        times[..proven].last().copied()
+    }
+
+    /// Returns the latest time at which `node` provably had no block above `height`.
+    fn node_confirmed_until(&self, run: &Run, quorum: &Quorum, node: &NodeTrack, height: u64) -> Option<Ms> {
+        if node.polls().max_height() > height {
+            return None;
+        }
+        let process = node.process();
+        // A node that exited unobserved may have followed the chain until then.
+        let may_have_followed = process
+            .exited_unobserved()
+            .is_some_and(|at| run.now().since(at) <= quorum.stall_limit(run));
+        if process.has_exited() && !may_have_followed {
+            return Some(run.now());
+        }
+        let is_paused = process.alive() == Some(true) && quorum.safety().stopped.contains(&node.id());
+        if is_paused && height >= self.max_height {
+            return Some(run.now());
+        }
+        node.polls().last().map(|sample| sample.sent)
     }
 
     /// Returns the quorum height under the assumption that the nodes that are down or do not respond have every block.
     /// Without them, the slowest of the other validators may determine the quorum height, and so would never lag.
     pub(crate) fn assumed_quorum_height(&self, nodes: &Nodes, quorum: &Quorum) -> u64 {
-        let is_down_or_unreachable = |node: &NodeTrack| {
-            node.process().alive() == Some(false) || node.polls().rpc_failure().is_some() && !node.is_disconnected()
-        };
         let others = nodes.iter().filter(|node| !is_down_or_unreachable(node));
         let heights = others.map(|node| node.polls().max_height());
         self.find_higher_quorum_height(nodes, quorum, heights, is_down_or_unreachable)
@@ -350,14 +367,38 @@ impl Chain {
         height.saturating_sub(self.finality_depth)
     }
 
-    /// Returns the highest final height on `node_id`.
-    pub(crate) fn final_height_of(&self, nodes: &Nodes, node_id: NodeId) -> u64 {
-        let node = &nodes[node_id];
-        (self.final_height(node.polls().max_height())).min(node.polls().finalized().unwrap_or(u64::MAX))
+    /// Returns the highest final height on `node`.
+    pub(crate) fn final_height_of(&self, nodes: &Nodes, node: NodeId) -> u64 {
+        let polls = nodes[node].polls();
+        let by_depth = self.final_height(polls.max_height());
+        polls.finalized().map_or(by_depth, |finalized| by_depth.min(finalized))
     }
 
     pub(crate) fn is_final(&self, nodes: &Nodes, node: NodeId, height: u64) -> bool {
-        (self.finality_depth == 0 && nodes[node].polls().finalized().is_none())
-            || height <= self.final_height_of(nodes, node)
+        // With instant finality, a block is final even before a status poll has shown it.
+        let has_instant_finality = self.finality_depth == 0 && nodes[node].polls().finalized().is_none();
+        has_instant_finality || height <= self.final_height_of(nodes, node)
     }
+}
+
+/// Returns the validator set that most nodes last reported. In a tie, the one at the greater height prevails.
+fn find_prevailing_set(nodes: &Nodes) -> Option<&ReportedValidators> {
+    // The number of nodes that report each distinct set, and its report at the greatest height.
+    let mut tally: Vec<(usize, &ReportedValidators)> = Vec::new();
+    for set in nodes.permanent().filter_map(|node| node.answers().validators()) {
+        match tally.iter_mut().find(|(_, known)| known.hash == set.hash) {
+            Some((count, latest)) => {
+                *count += 1;
+                *latest = std::cmp::max_by_key(*latest, set, |set| set.height);
+            }
+            None => tally.push((1, set)),
+        }
+    }
+    let (_, set) = tally.into_iter().max_by_key(|(count, set)| (*count, set.height))?;
+    Some(set)
+}
+
+/// Whether `node` has exited, or fails its polls for a reason other than trialnet's connection to it.
+fn is_down_or_unreachable(node: &NodeTrack) -> bool {
+    node.process().has_exited() || (node.polls().rpc_failure().is_some() && !node.is_disconnected())
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use trialnet_model::record::{Record, TxEvent};
-use trialnet_model::{Action, Condition, Ms, StartCondition, Step, Window};
+use trialnet_model::{Action, Condition, Expect, Ms, StartCondition, Step, Window};
 
 use crate::view::View;
 use crate::view::steps::StepTrack;
@@ -35,7 +35,8 @@ impl View {
         let network = &self.run.plan().network;
         let empty_block = match network.empty_block_interval {
             Some(interval) => Some(waiting_since + interval),
-            None => (!network.blocks_need_txs()).then_some(waiting_since),
+            None if network.blocks_need_txs() => None,
+            None => Some(waiting_since),
         };
         let demanded = self.demand.since.map(|since| since.max(waiting_since));
         demanded.into_iter().chain(empty_block).min()
@@ -45,7 +46,8 @@ impl View {
     pub(crate) fn busy_time(&self, from: Ms, until: Ms) -> Ms {
         let mut busy = until.since(from);
         for (start, end) in self.demand.idle_periods.iter().rev().take_while(|(_, end)| *end > from) {
-            busy = busy.since(until.min(*end).since(from.max(*start)));
+            let idle = until.min(*end).since(from.max(*start));
+            busy = busy.since(idle);
         }
         busy
     }
@@ -74,23 +76,32 @@ impl View {
 
     /// Returns whether a step is running, and may need blocks that it does not cause itself.
     fn step_needs_blocks(&self, step: &Step, track: &StepTrack) -> bool {
-        if track.waiting().is_some() && track.began().is_none() && track.ended().is_none() {
+        let awaits_condition = track.waiting().is_some() && track.began().is_none() && track.ended().is_none();
+        if awaits_condition {
             return !matches!(step.when, Some(StartCondition::After(_)));
         }
-        track.is_running()
-            && match &step.action {
-                Action::Wait(_) | Action::Run(_) | Action::Resource(_) | Action::Tx(_) | Action::Join { .. } => false,
-                Action::Expect(expect) if expect.window == Window::Never => false,
-                Action::Expect(expect) => match &expect.condition {
-                    Condition::Height(bounds) => bounds.at_most.is_none(),
-                    Condition::Tx { .. } => {
-                        self.chain.finality_depth() > 0 || self.run.plan().network.reports_finalized()
-                    }
-                    Condition::Response(..) | Condition::Version { .. } | Condition::Restarts(_) => false,
-                    _ => true,
-                },
-                _ => true,
-            }
+        if !track.is_running() {
+            return false;
+        }
+        match &step.action {
+            Action::Wait(_) | Action::Run(_) | Action::Resource(_) | Action::Tx(_) | Action::Join { .. } => false,
+            Action::Expect(expect) => self.expectation_needs_blocks(expect),
+            _ => true,
+        }
+    }
+
+    fn expectation_needs_blocks(&self, expect: &Expect) -> bool {
+        if expect.window == Window::Never {
+            return false;
+        }
+        match &expect.condition {
+            // Further blocks could break an upper bound.
+            Condition::Height(bounds) => bounds.at_most.is_none(),
+            // A transaction causes its own block, but not those that make it final.
+            Condition::Tx { .. } => self.chain.finality_depth() > 0 || self.run.plan().network.reports_finalized(),
+            Condition::Response(..) | Condition::Version { .. } | Condition::Restarts(_) => false,
+            _ => true,
+        }
     }
 
     /// Updates the demand after the other parts have processed `record`.
@@ -114,6 +125,7 @@ impl View {
             return;
         }
         let periods = &mut self.demand.idle_periods;
+        // A period that continues replaces its earlier entry.
         periods.pop_back_if(|(known, _)| *known == start);
         periods.push_back((start, now));
         if periods.len() > MAX_IDLE_PERIODS {
@@ -122,23 +134,39 @@ impl View {
     }
 
     fn track_reasons(&mut self, record: &Record) {
-        let network = &self.run.plan().network;
-        let (height, pending) = (self.chain.quorum_height(), &mut self.demand.pending_txs);
+        let height = self.chain.quorum_height();
         if let Record::Tx { id, event } = record {
-            match event {
-                TxEvent::Accepted { .. } if !network.queries().is_some_and(|queries| queries.commits_on_send()) => {
-                    pending.insert(id.clone(), height);
-                }
-                TxEvent::Committed { .. } | TxEvent::Failed { .. } => _ = pending.remove(id),
-                _ => {}
-            }
+            self.track_tx(id, event);
         }
-        pending.retain(|_, accepted_at| *accepted_at == height);
-        self.demand.awaited_at = match self.run.ready().is_some() && self.is_waiting_for_blocks() {
-            true => Some(height),
-            false => self.demand.awaited_at.filter(|awaited_at| *awaited_at >= height),
-        };
-        let is_demanded = !self.demand.pending_txs.is_empty() || self.needs_block_requests(false);
-        self.demand.since = is_demanded.then(|| self.demand.since.unwrap_or(self.run.now()));
+        // A block that follows a transaction is all that the transaction can demand.
+        self.demand.pending_txs.retain(|_, accepted_at| *accepted_at == height);
+
+        if self.run.ready().is_some() && self.is_waiting_for_blocks() {
+            self.demand.awaited_at = Some(height);
+        } else if self.demand.awaited_at.is_some_and(|awaited_at| awaited_at < height) {
+            self.demand.awaited_at = None;
+        }
+
+        if !self.demand.pending_txs.is_empty() || self.needs_block_requests(false) {
+            self.demand.since.get_or_insert(self.run.now());
+        } else {
+            self.demand.since = None;
+        }
+    }
+
+    fn track_tx(&mut self, id: &str, event: &TxEvent) {
+        let queries = self.run.plan().network.queries();
+        match event {
+            // If the response comes only with the commit, the transaction is never pending.
+            TxEvent::Accepted { .. } if !queries.is_some_and(|queries| queries.commits_on_send()) => {
+                self.demand
+                    .pending_txs
+                    .insert(id.to_owned(), self.chain.quorum_height());
+            }
+            TxEvent::Committed { .. } | TxEvent::Failed { .. } => {
+                self.demand.pending_txs.remove(id);
+            }
+            _ => {}
+        }
     }
 }

@@ -36,10 +36,12 @@ impl DoubleSigns {
         signed_height: u64,
         height: u64,
     ) -> Option<Change> {
-        let network = &run.plan().network;
+        if run.plan().network.has_external_validators() {
+            return None;
+        }
         // Attached pods have a history from before the run.
         let is_history = run.ready().is_none() || signed_height < run.ready_height();
-        if !run.plan().network_has(Capability::StartedByRun) && is_history || network.has_external_validators() {
+        if is_history && !run.plan().network_has(Capability::StartedByRun) {
             return None;
         }
         let node = nodes.id_of(validator).map(|node_id| nodes[node_id].key_holder());

@@ -4,7 +4,7 @@
 
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::RpcFailure;
-use trialnet_model::{Action, Capability, Invariant, Ms, Step};
+use trialnet_model::{Action, Capability, Invariant, Ms, Network, Step};
 
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
@@ -51,9 +51,11 @@ impl Exemptions<'_> {
             return None;
         }
         let restarted = component.filter(|component| self.nodes[node].process().restarted().contains(*component));
-        let is_over = |tracked: &FaultTrack| restarted.is_some_and(|component| tracked.terminates_once(component));
-        self.find_declared(node, |tracked| tracked.impact().explains_exit() && !is_over(tracked))
-            .or_else(|| self.of_kubernetes_restart(node))
+        let by_fault = self.find_declared(node, |tracked| {
+            let is_over = restarted.is_some_and(|component| tracked.terminates_once(component));
+            tracked.impact().explains_exit() && !is_over
+        });
+        by_fault.or_else(|| self.of_kubernetes_restart(node))
     }
 
     /// Returns the exemption from a stop or a restart of a process of `node`.
@@ -68,14 +70,18 @@ impl Exemptions<'_> {
     /// Kubernetes may carry out an eviction that a step expects it to refuse, and may kill an attached pod whose
     /// liveness probe fails under a pause.
     fn of_kubernetes_restart(&self, node: NodeId) -> Option<Exemption> {
-        let may_have_probe = || !self.run.plan().node_has(self.nodes[node].name(), Capability::KnownSpec);
-        let pauses = |tracked: &FaultTrack| {
-            tracked.impact().pauses()
-                && tracked.may_be_in_effect(self.run.now())
-                && tracked.explains(node, self.run.now())
-        };
-        self.of_eviction(node)
-            .or_else(|| self.find(|tracked| pauses(tracked) && may_have_probe()))
+        if let Some(eviction) = self.of_eviction(node) {
+            return Some(eviction);
+        }
+        let now = self.run.now();
+        let pause = self.find(|tracked| {
+            tracked.impact().pauses() && tracked.may_be_in_effect(now) && tracked.explains(node, now)
+        })?;
+        // Trialnet's own pods have no liveness probe.
+        if self.run.plan().node_has(self.nodes[node].name(), Capability::KnownSpec) {
+            return None;
+        }
+        Some(pause)
     }
 
     fn of_eviction(&self, node: NodeId) -> Option<Exemption> {
@@ -84,34 +90,47 @@ impl Exemptions<'_> {
             .map(Exemption::Step)
     }
 
-    /// Returns the exemption from failed requests to `node_id`.
-    pub(crate) fn of_rpc(&self, node_id: NodeId) -> Option<Exemption> {
-        let node = &self.nodes[node_id];
-        let is_starting = !node.started() && !self.nodes.is_service(node_id) || node.join_by().is_some();
-        self.find_in_effect(|tracked| {
-            tracked.impact().explains_rpc_failure() && tracked.explains(node_id, self.run.now())
-        })
-        .or_else(|| self.of_eviction(node_id))
-        .or_else(|| {
-            self.of_missing_quorum(node_id)
-                .filter(|_| self.may_lack_leader(node_id))
-        })
-        .or(is_starting.then_some(Exemption::LateStart))
-        .or(node.process().crashed().then_some(Exemption::Crash))
-        .or(node.has_infra_error().then_some(Exemption::InfraError))
+    /// Returns the exemption from failed requests to `node`.
+    pub(crate) fn of_rpc(&self, node: NodeId) -> Option<Exemption> {
+        let now = self.run.now();
+        if let Some(fault) =
+            self.find_in_effect(|tracked| tracked.impact().explains_rpc_failure() && tracked.explains(node, now))
+        {
+            return Some(fault);
+        }
+        if let Some(eviction) = self.of_eviction(node) {
+            return Some(eviction);
+        }
+        if self.may_lack_leader(node)
+            && let Some(cause) = self.of_missing_quorum(node)
+        {
+            return Some(cause);
+        }
+        let track = &self.nodes[node];
+        // A service never counts as started.
+        let is_unstarted = !track.started() && !self.nodes.is_service(node);
+        if is_unstarted || track.join_by().is_some() {
+            Some(Exemption::LateStart)
+        } else if track.process().crashed() {
+            Some(Exemption::Crash)
+        } else if track.has_infra_error() {
+            Some(Exemption::InfraError)
+        } else {
+            None
+        }
     }
 
     /// Returns whether the requests to `node` fail in a way that a Raft member without a leader may show: it accepts
     /// the connection, but returns an error or lets the request wait.
     pub(crate) fn may_lack_leader(&self, node: NodeId) -> bool {
-        let is_refusal = |cause| {
-            matches!(
-                cause,
-                RpcFailure::InvalidResponse | RpcFailure::Broken | RpcFailure::Timeout
-            )
+        let Some(streak) = self.nodes[node].polls().rpc_failure() else {
+            return false;
         };
         self.run.plan().network.consensus == ConsensusModel::Raft
-            && (self.nodes[node].polls().rpc_failure()).is_some_and(|streak| is_refusal(streak.cause))
+            && matches!(
+                streak.cause,
+                RpcFailure::InvalidResponse | RpcFailure::Broken | RpcFailure::Timeout
+            )
     }
 
     /// Returns whether a fault that may be in effect can make the members of a Raft network elect another leader.
@@ -119,70 +138,104 @@ impl Exemptions<'_> {
         self.in_effect().any(|tracked| !tracked.impact().only_degrades())
     }
 
-    /// Returns the exemption from a lag of any size on `node_id`. A delay causes only [a bounded
-    /// one](Self::find_delay).
-    pub(crate) fn of_lag(&self, node_id: NodeId) -> Option<Exemption> {
-        let node = &self.nodes[node_id];
+    /// Returns the exemption from a lag of any size on `node`. A delay causes only [a bounded one](Self::find_delay).
+    pub(crate) fn of_lag(&self, node: NodeId) -> Option<Exemption> {
+        if let Some(fault) = self.find_in_effect(|tracked| self.may_cause_lag(tracked, node)) {
+            return Some(fault);
+        }
+        if let Some(fault) = self.of_separation() {
+            return Some(fault);
+        }
+        if self.nodes[node].is_started_by_fault() {
+            return Some(Exemption::LateStart);
+        }
+        if let Some(cause) = self.of_missing_quorum(node) {
+            return Some(cause);
+        }
+        if self.nodes[node].has_infra_error() {
+            return Some(Exemption::InfraError);
+        }
+        None
+    }
+
+    fn may_cause_lag(&self, tracked: &FaultTrack, node: NodeId) -> bool {
+        if tracked.dependents().contains(&node) {
+            return true;
+        }
         // Under a partition, the node's side decides.
-        let stops = |tracked: &FaultTrack| {
-            let impact = tracked.impact();
-            impact.may_stop_following() && !impact.partitions() && tracked.explains(node_id, self.run.now())
-                || tracked.dependents().contains(&node_id)
-        };
-        self.find_in_effect(stops)
-            .or_else(|| self.of_separation())
-            .or((node.is_started_by_fault()).then_some(Exemption::LateStart))
-            .or_else(|| self.of_missing_quorum(node_id))
-            .or(node.has_infra_error().then_some(Exemption::InfraError))
+        let impact = tracked.impact();
+        impact.may_stop_following() && !impact.partitions() && tracked.explains(node, self.run.now())
     }
 
-    /// Returns the exemption from signing the blocks that `node` follows. A delay counts only if it can make the node's
-    /// vote too late for the next block: the proposal and two rounds of votes each cross a link.
+    /// Returns the exemption from signing the blocks that `node` follows.
     pub(crate) fn of_signature(&self, node: NodeId) -> Option<Exemption> {
-        let network = &self.run.plan().network;
-        let is_late = |delay: Ms| (delay + network.max_latency()) * 3 > network.block_time;
-        let disturbs = |tracked: &FaultTrack| {
-            let impact = tracked.impact();
-            let may_withhold_votes = impact.may_stop_following() || impact.is_byzantine() || impact.duplicates_key();
-            may_withhold_votes && tracked.explains(node, self.run.now())
-        };
-        self.of_lag(node)
-            .or_else(|| self.of_rpc(node))
-            .or_else(|| self.find_in_effect(disturbs))
-            .or_else(|| Some(self.find_delay(node).filter(|(_, delay)| is_late(*delay))?.0))
-            .or(is_late(Ms(0)).then_some(Exemption::Topology))
+        if let Some(cause) = self.of_lag(node).or_else(|| self.of_rpc(node)) {
+            return Some(cause);
+        }
+        if let Some(fault) = self.find_in_effect(|tracked| self.may_withhold_votes(tracked, node)) {
+            return Some(fault);
+        }
+        if let Some((fault, delay)) = self.find_delay(node)
+            && self.makes_votes_late(delay)
+        {
+            return Some(fault);
+        }
+        // The network's own latency may be too long.
+        if self.makes_votes_late(Ms(0)) {
+            return Some(Exemption::Topology);
+        }
+        None
     }
 
+    fn may_withhold_votes(&self, tracked: &FaultTrack, node: NodeId) -> bool {
+        let impact = tracked.impact();
+        let disturbs_votes = impact.may_stop_following() || impact.is_byzantine() || impact.duplicates_key();
+        disturbs_votes && tracked.explains(node, self.run.now())
+    }
+
+    /// Whether `delay`, on top of the network's latency, can make a vote too late for the next block: the proposal and
+    /// two rounds of votes each cross a link.
+    fn makes_votes_late(&self, delay: Ms) -> bool {
+        let network = &self.run.plan().network;
+        (delay + network.max_latency()) * 3 > network.block_time
+    }
+
+    /// Returns why `node` has no route to a quorum; `None` if it has one.
     fn of_missing_quorum(&self, node: NodeId) -> Option<Exemption> {
         if self.quorum.is_connected(node) {
             return None;
         }
-        let is_seed = self.run.plan().network.discovery.seed_nodes().contains(&node.index());
-        Some(match self.find_in_effect(|tracked| !tracked.impact().only_degrades()) {
-            _ if is_seed => Exemption::Topology,
-            Some(fault) if !self.nodes[node].is_absent() => fault,
-            _ => Exemption::LateStart,
-        })
+        if self.nodes[node].is_seed() {
+            return Some(Exemption::Topology);
+        }
+        if self.nodes[node].is_absent() {
+            return Some(Exemption::LateStart);
+        }
+        // Without such a fault, the quorum lacks a node that has not joined yet.
+        let fault = self.find_in_effect(|tracked| !tracked.impact().only_degrades());
+        Some(fault.unwrap_or(Exemption::LateStart))
     }
 
     /// Returns the latest fault that delays the links of `node`, and the sum of all such delays.
     pub(crate) fn find_delay(&self, node: NodeId) -> Option<(Exemption, Ms)> {
-        let delays =
-            |tracked: &FaultTrack| tracked.impact().max_delay() > Ms(0) && tracked.explains(node, self.run.now());
-        let latest = self.find_in_effect(delays)?;
-        let all = self.in_effect().filter(|tracked| delays(tracked));
-        Some((
-            latest,
-            all.fold(Ms(0), |sum, tracked| sum + tracked.impact().max_delay()),
-        ))
+        let mut latest = None;
+        let mut total = Ms(0);
+        for tracked in self.in_effect() {
+            let delay = tracked.impact().max_delay();
+            if delay > Ms(0) && tracked.explains(node, self.run.now()) {
+                latest = Some(tracked.id());
+                total = total + delay;
+            }
+        }
+        Some((Exemption::Fault(latest?), total))
     }
 
     /// Returns why the chain need not commit or finalize blocks, given that the quorum calculation says so.
     pub(crate) fn explain_halt(&self) -> Exemption {
-        let may_halt = |tracked: &FaultTrack| tracked.is_declared() && !tracked.impact().only_degrades();
-        let overruled = self.quorum.liveness().overruled_by.map(Exemption::Overruled);
-        overruled
-            .or_else(|| self.find_in_effect(may_halt))
+        if let Some(step) = self.quorum.liveness().overruled_by {
+            return Exemption::Overruled(step);
+        }
+        self.find_in_effect(|tracked| tracked.is_declared() && !tracked.impact().only_degrades())
             .unwrap_or(Exemption::LateStart)
     }
 
@@ -192,16 +245,20 @@ impl Exemptions<'_> {
         if !self.run.plan().network.consensus.can_diverge() {
             return None;
         }
-        // A node that is down or slow cannot make the others abandon their blocks.
-        let affects = |tracked: &FaultTrack| {
+        let by_fault = self.find(|tracked| {
+            // A node that is down or slow cannot make the others abandon their blocks.
             let impact = tracked.impact();
-            let is_local =
-                impact.explains_exit() || impact.pauses() || impact.only_degrades() && !impact.acts_on_links();
-            self.may_cause_branches(tracked) && (!is_local || tracked.targets().contains(&node))
-        };
-        self.find(affects)
-            .or_else(|| self.of_separation())
-            .or(self.nodes[node].join_by().map(|_| Exemption::LateStart))
+            let is_slow = impact.only_degrades() && !impact.acts_on_links();
+            let spares_others = impact.explains_exit() || impact.pauses() || is_slow;
+            self.may_cause_branches(tracked) && (!spares_others || tracked.targets().contains(&node))
+        });
+        if let Some(fault) = by_fault.or_else(|| self.of_separation()) {
+            return Some(fault);
+        }
+        if self.nodes[node].join_by().is_some() {
+            return Some(Exemption::LateStart);
+        }
+        None
     }
 
     /// Returns the fault that may have split a network whose nodes can diverge. Each side then has its own pace.
@@ -211,9 +268,9 @@ impl Exemptions<'_> {
             return None;
         }
         // Without a full mesh, a node that is down may be the only link between the others.
-        let is_linked = |a, b| network.links.contains(&(a, b)) || network.links.contains(&(b, a));
-        let is_mesh = || (0..network.nodes.len()).all(|a| (0..a).all(|b| is_linked(a, b)));
-        self.find(|tracked| self.may_cause_branches(tracked) && (tracked.impact().cuts_links() || !is_mesh()))
+        self.find(|tracked| {
+            self.may_cause_branches(tracked) && (tracked.impact().cuts_links() || !is_full_mesh(network))
+        })
     }
 
     /// Whether a fault from which the chain has not recovered can keep nodes on different branches beyond the finality
@@ -238,21 +295,27 @@ impl Exemptions<'_> {
     /// Returns the fault or step that has run the key of `node` twice, or has tampered with the node's signing state.
     /// Evidence can be committed long after it.
     pub(crate) fn of_double_sign(&self, node: NodeId) -> Option<Exemption> {
-        let by_fault = |tracked: &FaultTrack| {
+        let by_fault = self.find(|tracked| {
             let resets_signing_state = tracked.fault().wipe && tracked.fault().keep.is_empty();
             let is_unsafe = tracked.impact().duplicates_key() || resets_signing_state;
             is_unsafe && tracked.planned().is_some() && tracked.targets().contains(&node)
+        });
+        if by_fault.is_some() {
+            return by_fault;
+        }
+        let mut steps = self.run.plan().steps.iter();
+        steps
+            .position(|step| self.may_have_reset_signing_state(step, node))
+            .map(Exemption::Step)
+    }
+
+    fn may_have_reset_signing_state(&self, step: &Step, node: NodeId) -> bool {
+        let nodes = match &step.action {
+            Action::Snapshot(snapshot) if snapshot.resets_signing_state => &snapshot.nodes,
+            Action::CorruptFiles(corrupt) => &corrupt.nodes,
+            _ => return false,
         };
-        let by_step = |step: &Step| {
-            let nodes = match &step.action {
-                Action::Snapshot(snapshot) if snapshot.resets_signing_state => &snapshot.nodes,
-                Action::CorruptFiles(corrupt) => &corrupt.nodes,
-                _ => return false,
-            };
-            self.steps[step.index].began().is_some() && nodes.contains(self.nodes[node].name())
-        };
-        self.find(by_fault)
-            .or_else(|| self.run.plan().steps.iter().position(by_step).map(Exemption::Step))
+        self.steps[step.index].began().is_some() && nodes.contains(self.nodes[node].name())
     }
 
     /// Returns the last fault of the plan that `accepts`.
@@ -275,4 +338,16 @@ impl Exemptions<'_> {
     fn in_effect(&self) -> impl DoubleEndedIterator<Item = &FaultTrack> {
         self.quorum.liveness().set.iter().map(|fault| &self.faults[*fault])
     }
+}
+
+/// Whether every node is a peer of every other node.
+fn is_full_mesh(network: &Network) -> bool {
+    for a in 0..network.nodes.len() {
+        for b in 0..a {
+            if !network.links.contains(&(a, b)) && !network.links.contains(&(b, a)) {
+                return false;
+            }
+        }
+    }
+    true
 }

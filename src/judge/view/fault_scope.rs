@@ -40,6 +40,31 @@ impl FaultScope {
     pub(crate) const fn blocks(&self) -> u64 {
         self.blocks
     }
+
+    /// Adds the blocks since the last update, if all of the faults are active.
+    fn count_blocks(&mut self, run: &Run, chain: &Chain, faults: &Faults) {
+        let height = chain.quorum_height();
+        if height <= self.cursor {
+            return;
+        }
+        let active: Option<Vec<&FaultTrack>> = self.ids.iter().map(|id| faults.active_repetition(run, id)).collect();
+        let Some(repetitions) = active else {
+            self.cursor = height;
+            return;
+        };
+        // Growth that `expect.halt` would tolerate may have been in flight. It counts once more blocks follow.
+        if repetitions
+            .iter()
+            .any(|tracked| height <= in_flight_limit(chain.net(), tracked))
+        {
+            return;
+        }
+        // A block from before the start of any of the faults does not count.
+        let bases = repetitions.iter().filter_map(|tracked| Some(tracked.commits()?.base));
+        let base = bases.fold(self.cursor, u64::max);
+        self.blocks = self.blocks.saturating_add(height.saturating_sub(base));
+        self.cursor = height;
+    }
 }
 
 /// The faults that a step injects or counts across, and how much of it fell inside them.
@@ -60,6 +85,21 @@ impl Overlap {
 
     pub(crate) const fn blocks(&self) -> u64 {
         self.blocks
+    }
+
+    /// Adds the blocks since the last update, if any of the faults keeps its targets down.
+    fn count_blocks(&mut self, run: &Run, chain: &Chain, faults: &Faults) {
+        let height = chain.quorum_height();
+        let mut repetitions = self.ids.iter().flat_map(|id| faults.repetitions(id));
+        let is_down = repetitions.any(|tracked| match tracked.verified() {
+            // These faults are verified only once their targets are replaced or back.
+            None => tracked.is_declared(),
+            Some(_) => tracked.auto_restarts() && tracked.is_active(run.now()),
+        });
+        if is_down {
+            self.blocks = self.blocks.saturating_add(height.saturating_sub(self.cursor));
+        }
+        self.cursor = self.cursor.max(height);
     }
 }
 
@@ -90,7 +130,8 @@ impl FaultScopes {
             Action::Resource(check) => (check.window, None),
             // Most of such an outage falls inside the fault's own step, which waits for the replacement.
             Action::Fault(fault) if faults.repetitions(&fault.id).any(is_open_ended) => {
-                return self.begin_overlap(chain, step, vec![fault.id.clone()]);
+                self.begin_overlap(chain, step, vec![fault.id.clone()]);
+                return;
             }
             _ => return,
         };
@@ -100,36 +141,30 @@ impl FaultScopes {
         // Only the blocks of the whole chain are counted per repetition.
         let accumulates = named.is_none()
             && matches!(action, Action::Expect(expect) if matches!(expect.condition, Condition::Progress { .. }));
-        // An expectation that names a node which the fault has taken out is waiting for that node to return.
         let named = nodes.ids_of(named.unwrap_or_default());
-        let awaits_target = |tracked: &FaultTrack| {
-            let is_taken_out = |node: &NodeId| tracked.targets().contains(node) && faults.is_taken_out(quorum, *node);
-            !tracked.impact().only_degrades() && named.iter().any(is_taken_out)
-        };
-        // Chaos faults and upgrade batches overlap a step by chance.
-        let from_steps = faults.iter().filter(|tracked| {
-            let is_demanded = during.as_ref() == Some(&tracked.fault().id);
-            tracked.step().is_some() && tracked.repeat_of().is_none() && !tracked.impact().upgrades() && !is_demanded
-        });
-        let (open_ended, chosen): (Vec<_>, Vec<_>) = from_steps.partition(|tracked| is_open_ended(tracked));
-        let is_active = |tracked: &FaultTrack| !faults.has_ended(run, &tracked.fault().id, accumulates);
 
-        let overlapping = open_ended
-            .iter()
-            .filter(|tracked| tracked.is_declared() || tracked.verified().is_some() && is_active(tracked));
-        self.begin_overlap(
-            chain,
-            step,
-            overlapping.map(|tracked| tracked.fault().id.clone()).collect(),
-        );
+        let mut overlapping = Vec::new();
+        let mut ids = Vec::new();
+        for tracked in faults.iter() {
+            let id = &tracked.fault().id;
+            // Chaos faults and upgrade batches overlap a step by chance. A repetition counts for its first injection.
+            let is_own_step = tracked.step().is_some() && tracked.repeat_of().is_none() && !tracked.impact().upgrades();
+            if !is_own_step || during.as_ref() == Some(id) {
+                continue;
+            }
+            let is_active = tracked.verified().is_some() && !faults.has_ended(run, id, accumulates);
+            if is_open_ended(tracked) {
+                if is_active || tracked.is_declared() {
+                    overlapping.push(id.clone());
+                }
+            } else if is_active && !takes_out_any(faults, quorum, tracked, &named) {
+                ids.push(id.clone());
+            }
+        }
+        self.begin_overlap(chain, step, overlapping);
 
         // The fault of `during` counts even if it has ended already. Losing that race must not turn into a pass.
-        let ids: Vec<String> = chosen
-            .iter()
-            .filter(|tracked| tracked.verified().is_some() && !awaits_target(tracked) && is_active(tracked))
-            .map(|tracked| tracked.fault().id.clone())
-            .chain(during.clone())
-            .collect();
+        ids.extend(during.clone());
         if ids.is_empty() {
             return;
         }
@@ -151,45 +186,14 @@ impl FaultScopes {
 
     /// Updates the number of blocks committed during the faults of each pending expectation.
     pub(super) fn count_blocks(&mut self, run: &Run, chain: &Chain, faults: &Faults, steps: &Steps) {
-        let q = chain.quorum_height();
-        // These faults are verified only once their targets are replaced or back.
-        let is_down = |tracked: &FaultTrack| match tracked.verified() {
-            None => tracked.is_declared(),
-            Some(_) => tracked.auto_restarts() && tracked.is_active(run.now()),
-        };
-        for (_, overlap) in self.overlaps.iter_mut().filter(|(step, _)| steps[**step].is_running()) {
-            if overlap.ids.iter().flat_map(|id| faults.repetitions(id)).any(is_down) {
-                overlap.blocks = overlap.blocks.saturating_add(q.saturating_sub(overlap.cursor));
+        for (step, overlap) in &mut self.overlaps {
+            if steps[*step].is_running() {
+                overlap.count_blocks(run, chain, faults);
             }
-            overlap.cursor = overlap.cursor.max(q);
         }
-        for step in 0..steps.len() {
-            if !steps[step].is_running() {
-                continue;
-            }
-            let Some(scope) = self.get(step).filter(|scope| q > scope.cursor) else {
-                continue;
-            };
-            let active: Option<Vec<&FaultTrack>> =
-                scope.ids.iter().map(|id| faults.active_repetition(run, id)).collect();
-            let new_blocks = match active {
-                None => 0,
-                // Growth that `expect.halt` would tolerate may have been in flight. It counts once more blocks follow.
-                Some(repetitions)
-                    if repetitions
-                        .iter()
-                        .any(|tracked| q <= in_flight_limit(chain.net(), tracked)) =>
-                {
-                    continue;
-                }
-                Some(repetitions) => {
-                    let bases = repetitions.iter().filter_map(|tracked| Some(tracked.commits()?.base));
-                    q.saturating_sub(bases.fold(scope.cursor, u64::max))
-                }
-            };
-            if let Some(scope) = self.by_step.get_mut(&step) {
-                scope.blocks = scope.blocks.saturating_add(new_blocks);
-                scope.cursor = q;
+        for (step, scope) in &mut self.by_step {
+            if steps[*step].is_running() {
+                scope.count_blocks(run, chain, faults);
             }
         }
     }
@@ -216,6 +220,15 @@ impl FaultScopes {
         let ended = scope.ids.iter().find(|id| faults.has_ended(run, id, scope.accumulates));
         ended.map(String::as_str)
     }
+}
+
+/// Whether a fault has taken out one of the nodes that an expectation has `named`. The expectation then waits for that
+/// node to return, so it need not be met during the fault.
+fn takes_out_any(faults: &Faults, quorum: &Quorum, tracked: &FaultTrack, named: &[NodeId]) -> bool {
+    !tracked.impact().only_degrades()
+        && named
+            .iter()
+            .any(|node| tracked.targets().contains(node) && faults.is_taken_out(quorum, *node))
 }
 
 /// Whether the scenario cannot choose when a fault ends.

@@ -67,9 +67,11 @@ impl Faults {
     pub(super) fn update_targets(&mut self, run: &Run, fault: FaultId, state: FaultState, named: &[NodeId]) {
         let tracked = &mut self.tracks[fault.0];
         match state {
-            FaultState::Dropped => tracked
-                .dropped_targets
-                .extend(named.iter().map(|node| (*node, run.now()))),
+            FaultState::Dropped => {
+                for node in named {
+                    tracked.dropped_targets.insert(*node, run.now());
+                }
+            }
             // The record names the other nodes that the fault has affected.
             FaultState::ExceededScope => {}
             // The nodes of an upgrade batch may restart in several groups, each of which has its own records.
@@ -96,6 +98,7 @@ impl Faults {
         if !matches!(state, FaultState::AlreadyEnded | FaultState::Skipped) {
             tracked.planned = tracked.planned.or(Some(now));
         }
+        // A state may be recorded again, as after a repeated probe. Its first time counts.
         match state {
             FaultState::Planned => {
                 if tracked.impact.blocks_writes() {
@@ -139,14 +142,12 @@ impl Faults {
     /// Records that no probe has confirmed a revert. If a target was started and does not come up, the revert has
     /// worked.
     fn on_revert_failed(&mut self, run: &Run, nodes: &Nodes, fault: FaultId) {
-        let tracked = &self.tracks[fault.0];
-        if nodes
-            .find_hung_at_start(&tracked.targets, tracked.planned.unwrap_or(run.now()))
-            .is_some()
-        {
-            self.tracks[fault.0].failed.get_or_insert(run.now());
+        let tracked = &mut self.tracks[fault.0];
+        let planned = tracked.planned.unwrap_or(run.now());
+        if nodes.find_hung_at_start(&tracked.targets, planned).is_some() {
+            tracked.failed.get_or_insert(run.now());
         } else {
-            self.tracks[fault.0].revert_failed.get_or_insert(run.now());
+            tracked.revert_failed.get_or_insert(run.now());
         }
     }
 
@@ -210,17 +211,15 @@ impl Faults {
     /// Updates the number of blocks committed during each active fault.
     pub(super) fn count_blocks(&mut self, run: &Run, chain: &Chain, sample: &Sample) {
         let now = run.now();
-        let q = chain.quorum_height();
-        for tracked in &mut self.tracks {
-            let is_active = tracked.is_active(now);
-            let Some(commits) = tracked.commits.as_mut().filter(|_| is_active) else {
+        for tracked in self.tracks.iter_mut().filter(|tracked| tracked.is_active(now)) {
+            let Some(commits) = &mut tracked.commits else {
                 continue;
             };
             if sample.sent <= commits.from {
                 commits.base = commits.base.max(sample.height);
             }
-            if q > commits.last {
-                commits.last = q;
+            if chain.quorum_height() > commits.last {
+                commits.last = chain.quorum_height();
                 commits.grew = now;
             }
         }
@@ -265,25 +264,35 @@ impl Faults {
     /// Returns the seed nodes and the nodes that the active faults disconnect from the quorum. Adds each of the latter
     /// to the [dependents](FaultTrack::dependents) of the faults without which it would be connected.
     pub(super) fn track_disconnected(&mut self, run: &Run, nodes: &Nodes, chain: &Chain) -> BTreeSet<NodeId> {
-        let not_started = nodes.not_started();
-        let disconnected_by = |faults: &Self, set: &[FaultId]| -> BTreeSet<NodeId> {
-            to_node_ids(disconnected_nodes(chain.net(), &faults.effects(run, set, &not_started)))
-        };
+        let seeds: BTreeSet<NodeId> = to_node_ids(run.plan().network.discovery.seed_nodes());
         let active = self.ids_where(|tracked| {
             tracked.is_declared() && tracked.revert_verified.is_none() && tracked.dropped.is_none()
         });
-        let disconnected = disconnected_by(self, &active);
-        for &fault in active.iter().filter(|_| !disconnected.is_empty()) {
+        let disconnected = self.disconnected_by(run, nodes, chain, &active);
+        if disconnected.is_empty() {
+            return seeds;
+        }
+        for &fault in &active {
+            // All nodes must recover from a partition, so it needs no dependents.
+            if self[fault].impact.partitions() {
+                continue;
+            }
             let others: Vec<FaultId> = active.iter().copied().filter(|other| *other != fault).collect();
-            let anyway = disconnected_by(self, &others);
+            let disconnected_anyway = self.disconnected_by(run, nodes, chain, &others);
             let tracked = &mut self.tracks[fault.0];
-            // All nodes must recover from a partition.
-            if !tracked.impact.partitions() {
-                let caused = &(&disconnected - &anyway) - &tracked.targets.iter().copied().collect();
-                tracked.dependents.extend(caused);
+            for node in disconnected.difference(&disconnected_anyway) {
+                if !tracked.targets.contains(node) {
+                    tracked.dependents.insert(*node);
+                }
             }
         }
-        &disconnected | &to_node_ids(run.plan().network.discovery.seed_nodes())
+        &disconnected | &seeds
+    }
+
+    /// Returns the nodes that have no route to the quorum if only the faults in `set` are active.
+    fn disconnected_by(&self, run: &Run, nodes: &Nodes, chain: &Chain, set: &[FaultId]) -> BTreeSet<NodeId> {
+        let effects = self.effects(run, set, &nodes.not_started());
+        to_node_ids(disconnected_nodes(chain.net(), &effects))
     }
 }
 
@@ -316,14 +325,21 @@ impl Faults {
         self.ids_where(|tracked| tracked.matches_id(id) && tracked.skipped.is_none())
     }
 
-    /// Returns the step's upgrade batches that contain `node`, or its rollback batches
-    /// if `rollback` is set. The judge tracks each batch of nodes as a fault.
+    /// Returns the step's upgrade batches that contain `node`, or its rollback batches if `rollback` is set. The judge
+    /// tracks each batch of nodes as a fault.
     pub(super) fn batches_of(&self, run: &Run, step: usize, node: NodeId, rollback: bool) -> Vec<FaultId> {
-        let upgrades = run.plan().upgrades().filter(|(of, _)| of.index == step);
-        let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
-        let faults = batches.map(|batch| if rollback { &batch.rollback } else { &batch.forward });
-        let indices = faults.filter_map(|fault| self.id_of(&fault.id));
-        indices.filter(|fault| self[*fault].targets.contains(&node)).collect()
+        let mut found = Vec::new();
+        for (_, upgrade) in run.plan().upgrades().filter(|(of, _)| of.index == step) {
+            for batch in &upgrade.batches {
+                let fault = if rollback { &batch.rollback } else { &batch.forward };
+                if let Some(tracked) = self.find(&fault.id)
+                    && tracked.targets.contains(&node)
+                {
+                    found.push(tracked.id);
+                }
+            }
+        }
+        found
     }
 
     /// Returns the currently active injection of the fault `id`, which may be a repetition; `None` if none is active.
@@ -334,8 +350,10 @@ impl Faults {
     /// Whether the fault `id` has ended. For an expectation that `accumulates`, a repeated fault has not ended while
     /// further repetitions are scheduled.
     pub(super) fn has_ended(&self, run: &Run, id: &str, accumulates: bool) -> bool {
-        let repeats = || self.repetitions(id).any(FaultTrack::is_pending_repeat);
-        self.active_repetition(run, id).is_none() && !(accumulates && repeats())
+        if accumulates && self.repetitions(id).any(FaultTrack::is_pending_repeat) {
+            return false;
+        }
+        self.active_repetition(run, id).is_none()
     }
 
     /// Returns the IDs of the active faults.
@@ -346,10 +364,8 @@ impl Faults {
 
     /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.
     pub(crate) fn is_over(&self, id: &str) -> bool {
-        let over = |tracked: &FaultTrack| {
-            tracked.revert_verified.is_some() || tracked.has_failed() || tracked.skipped.is_some()
-        };
-        self.tracks.iter().filter(|tracked| tracked.fault.id == id).all(over)
+        let mut tracks = self.tracks.iter().filter(|tracked| tracked.fault.id == id);
+        tracks.all(|tracked| tracked.revert_verified.is_some() || tracked.has_failed() || tracked.skipped.is_some())
     }
 
     /// Whether no chaos fault is active.
@@ -360,12 +376,13 @@ impl Faults {
 
     /// Returns the input for the quorum analysis if the faults in `set` are active and the nodes `absent` are down.
     pub(crate) fn effects(&self, run: &Run, set: &[FaultId], absent: &[NodeId]) -> Vec<Effect> {
-        let of = |fault: &FaultId| {
+        let mut effects = Vec::new();
+        for fault in set {
             let tracked = &self[*fault];
-            let targets = tracked.targets.iter().filter(|node| !tracked.released.contains(node));
-            effects_of(run.plan(), &tracked.fault, &to_indices::<Vec<_>>(targets))
-        };
-        let mut effects: Vec<Effect> = set.iter().flat_map(of).collect();
+            let targets: Vec<usize> =
+                to_indices(tracked.targets.iter().filter(|node| !tracked.released.contains(node)));
+            effects.extend(effects_of(run.plan(), &tracked.fault, &targets));
+        }
         if !absent.is_empty() {
             effects.push(Effect::Down(to_indices(absent)));
         }
@@ -402,11 +419,13 @@ impl Faults {
 
     fn is_targeted_now(&self, quorum: &Quorum, node: NodeId, counts: impl Fn(&FaultTrack) -> bool) -> bool {
         let on_quorum_side = quorum.is_connected(node);
-        let applies = |tracked: &FaultTrack| {
-            tracked.is_declared() && tracked.applies_to(node) && !(tracked.impact.partitions() && on_quorum_side)
-        };
-        let is_halt_baseline_off = !on_quorum_side && quorum.liveness().disconnected.contains(&node);
-        is_halt_baseline_off || self.tracks.iter().any(|tracked| counts(tracked) && applies(tracked))
+        if !on_quorum_side && quorum.liveness().disconnected.contains(&node) {
+            return true;
+        }
+        self.tracks.iter().any(|tracked| {
+            let spares_node = tracked.impact.partitions() && on_quorum_side;
+            counts(tracked) && tracked.is_declared() && tracked.applies_to(node) && !spares_node
+        })
     }
 
     /// Whether an active fault deletes the data of `node`.
@@ -417,24 +436,33 @@ impl Faults {
 
     /// Whether a fault other than an upgrade keeps `node` stopped or paused.
     pub(super) fn is_held_down(&self, node: NodeId) -> bool {
-        let other = |tracked: &&FaultTrack| !tracked.impact.upgrades();
-        self.tracks.iter().filter(other).any(|tracked| tracked.holds_down(node))
+        self.tracks
+            .iter()
+            .any(|tracked| !tracked.impact.upgrades() && tracked.holds_down(node))
     }
 
     /// Returns the first of the nodes `among` that has exited, and that no fault other than an upgrade keeps down.
     pub(super) fn find_exited(&self, nodes: &Nodes, among: &[NodeId]) -> Option<NodeName> {
-        let has_exited = |node: &&NodeId| nodes[**node].process().alive() == Some(false) && !self.is_held_down(**node);
-        among.iter().find(has_exited).map(|node| nodes[*node].name().clone())
+        let exited = among
+            .iter()
+            .find(|node| nodes[**node].process().has_exited() && !self.is_held_down(**node))?;
+        Some(nodes[*exited].name().clone())
     }
 
     /// Whether no fault keeps any of `names` stopped or paused. Failed faults and failed upgrade batches are ignored.
     pub(crate) fn are_free(&self, nodes: &Nodes, names: &[NodeName]) -> bool {
-        let indices = nodes.ids_of(names);
-        let holds = |tracked: &FaultTrack| {
-            let taken = !tracked.halted_early || tracked.injected.is_some();
-            !tracked.has_failed() && taken && indices.iter().any(|node| tracked.holds_down(*node))
-        };
-        !self.tracks.iter().any(holds)
+        let ids = nodes.ids_of(names);
+        for tracked in &self.tracks {
+            // A batch whose nodes have halted by themselves holds them only once its step stops them.
+            let awaits_step = tracked.halted_early && tracked.injected.is_none();
+            if tracked.has_failed() || awaits_step {
+                continue;
+            }
+            if ids.iter().any(|node| tracked.holds_down(*node)) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns why the scenario does not run `node` at its end; `None` if it does.
@@ -442,67 +470,59 @@ impl Faults {
         if !nodes[node].started() {
             return Some("no step has started it".to_owned());
         }
-        let holds_down = |tracked: &&FaultTrack| {
-            let is_down = tracked.impact.explains_rpc_failure() || nodes[node].process().alive() == Some(false);
+        let tracked = self.tracks.iter().find(|tracked| {
+            let is_down = tracked.impact.explains_rpc_failure() || nodes[node].process().has_exited();
             tracked.outlasts_run() && tracked.applies_to(node) && is_down
-        };
-        let tracked = self.tracks.iter().find(holds_down)?;
+        })?;
         Some(format!("left down by `{}`", tracked.fault.id))
     }
 
     /// Returns the lowest height to which a fault may reset `node`: 0 if the fault deletes the node's data, or the
     /// height before the fault if the fault blocks disk writes. `None` if no fault may lower the node's height.
     pub(super) fn regression_floor(&self, run: &Run, node: NodeId) -> Option<u64> {
-        let of = |tracked: &FaultTrack| {
-            if !tracked.explains(node, run.now()) {
-                None
-            } else if tracked.is_declared() && tracked.fault.wipe && tracked.impact.removes_pods() {
-                // The data is deleted with the pod, at a time that only Kubernetes knows.
-                Some(0)
-            } else if tracked.may_be_in_effect(run.now()) && tracked.impact.blocks_writes() {
-                // Lost writes show only after a restart, which may come after the heal.
-                Some(tracked.persisted_heights.get(&node).copied().unwrap_or(0))
-            } else {
-                None
-            }
-        };
-        self.tracks.iter().filter_map(of).min()
+        self.tracks
+            .iter()
+            .filter_map(|tracked| tracked.regression_floor(node, run.now()))
+            .min()
     }
 
     /// Whether a fault has prevented the node from responding at any time since `since`.
     pub(crate) fn was_rpc_blocked(&self, node: NodeId, since: Ms) -> bool {
-        let overlaps =
-            |tracked: &FaultTrack| tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
-        (self.tracks.iter()).any(|tracked| {
-            tracked.impact.explains_rpc_failure() && tracked.targets.contains(&node) && overlaps(tracked)
+        self.tracks.iter().any(|tracked| {
+            let overlaps = tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
+            overlaps && tracked.impact.explains_rpc_failure() && tracked.targets.contains(&node)
         })
     }
 
     /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.
     pub(crate) fn is_stopped_since(&self, quorum: &Quorum, node: NodeId, since: Ms) -> bool {
-        let applies = |tracked: &FaultTrack| {
+        quorum.safety().set.iter().any(|fault| {
+            let tracked = &self[*fault];
             let throughout = tracked.verified.is_some_and(|verified| verified <= since);
             throughout && tracked.stopped_nodes().any(|stopped| stopped == node)
-        };
-        quorum.safety().set.iter().any(|fault| applies(&self[*fault]))
+        })
     }
 
     /// Whether the failure of `step` with this `code` needs no finding, because an existing finding about the step's
     /// fault or about one of the fault's targets reports the cause.
     pub(crate) fn explains_step_failure(&self, run: &Run, nodes: &Nodes, code: FindingCode, step: usize) -> bool {
         let action = &run.plan().steps[step].action;
-        let healed =
-            |tracked: &FaultTrack| matches!(action, Action::Heal { .. }) && tracked.is_ended_by(action, run.plan());
-        let has_infra_error = |tracked: &FaultTrack| tracked.targets.iter().any(|node| nodes[*node].has_infra_error());
-        self.tracks.iter().any(|tracked| match code {
+        match code {
             FindingCode::Infra(InfraCode::FaultFailed) => {
-                tracked.step == Some(step)
-                    && (tracked.no_effect.or(tracked.failed).is_some() || has_infra_error(tracked))
+                let mut injected = self.tracks.iter().filter(|tracked| tracked.step == Some(step));
+                injected.any(|tracked| {
+                    let has_infra_error = tracked.targets.iter().any(|node| nodes[*node].has_infra_error());
+                    tracked.no_effect.is_some() || tracked.failed.is_some() || has_infra_error
+                })
             }
-            FindingCode::Infra(InfraCode::RevertFailed) => {
-                healed(tracked) && tracked.revert_failed.or(tracked.failed).is_some()
+            FindingCode::Infra(InfraCode::RevertFailed) if matches!(action, Action::Heal { .. }) => {
+                let mut healed = self
+                    .tracks
+                    .iter()
+                    .filter(|tracked| tracked.is_ended_by(action, run.plan()));
+                healed.any(|tracked| tracked.revert_failed.is_some() || tracked.failed.is_some())
             }
             _ => false,
-        })
+        }
     }
 }

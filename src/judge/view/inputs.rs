@@ -17,11 +17,18 @@ pub(crate) struct Inputs {
     coverage: Vec<InputCoverage>,
     /// The short names of the messages in each generated transaction, by its hash.
     messages: BTreeMap<String, String>,
-    /// By node: the number of answered reads, and the requests on which they concentrated last.
-    reads: BTreeMap<NodeId, (u64, Vec<String>)>,
+    reads: BTreeMap<NodeId, Reads>,
     settings: BTreeMap<NodeId, Vec<String>>,
     /// The hashes of the transactions in the blocks after which states differ, by height.
     disputed_blocks: BTreeMap<u64, Vec<String>>,
+}
+
+/// The generated read requests that one node has answered.
+#[derive(Clone, Debug, Default)]
+struct Reads {
+    count: u64,
+    /// The requests on which they concentrated last.
+    last_subjects: Vec<String>,
 }
 
 impl Inputs {
@@ -50,27 +57,29 @@ impl Inputs {
                 }
             }
             InputEvent::Reads { count, subjects } => {
-                let (total, last) = self.reads.entry(node).or_default();
-                *total += count;
-                last.clone_from(subjects);
+                let reads = self.reads.entry(node).or_default();
+                reads.count += count;
+                reads.last_subjects.clone_from(subjects);
             }
             InputEvent::Replayed(_) => {}
-            InputEvent::Settings(settings) => drop(self.settings.insert(node, settings.clone())),
-            InputEvent::DisputedBlock { height, txs } => drop(self.disputed_blocks.insert(*height, txs.clone())),
+            InputEvent::Settings(settings) => {
+                self.settings.insert(node, settings.clone());
+            }
+            InputEvent::DisputedBlock { height, txs } => {
+                self.disputed_blocks.insert(*height, txs.clone());
+            }
         }
     }
 
     fn coverage_of(&mut self, version: &str) -> &mut InputCoverage {
-        let known = self.coverage.iter().position(|coverage| coverage.version == version);
-        let index = known.unwrap_or_else(|| {
-            self.coverage.push(InputCoverage {
-                version: version.to_owned(),
-                transactions: 0,
-                kinds: BTreeMap::new(),
-            });
-            self.coverage.len() - 1
-        });
-        &mut self.coverage[index]
+        if let Some(index) = self.coverage.iter().position(|coverage| coverage.version == version) {
+            return &mut self.coverage[index];
+        }
+        self.coverage.push_mut(InputCoverage {
+            version: version.to_owned(),
+            transactions: 0,
+            kinds: BTreeMap::new(),
+        })
     }
 
     pub(crate) fn coverage(&self) -> &[InputCoverage] {
@@ -79,51 +88,67 @@ impl Inputs {
 
     /// Describes the requests on which the reads of `node` have concentrated last.
     pub(crate) fn describe_last_reads(&self, node: NodeId) -> Option<String> {
-        let (_, subjects) = self.reads.get(&node).filter(|(_, subjects)| !subjects.is_empty())?;
+        let subjects = &self.reads.get(&node)?.last_subjects;
+        if subjects.is_empty() {
+            return None;
+        }
         Some(format!("the last reads were {}", subjects.join(" and ")))
     }
 
     /// Describes the transactions of the block at `height`; `None` if they were not read.
     pub(crate) fn describe_block(&self, height: u64) -> Option<String> {
         let txs = self.disputed_blocks.get(&height)?;
-        let describe = |hash: &String| {
-            let short: String = hash.chars().take(8).collect();
-            match self.messages.get(hash) {
-                Some(messages) => format!("{messages} {short}"),
-                None => short,
-            }
-        };
-        let listed: Vec<String> = txs.iter().map(describe).collect();
-        Some(match txs.len() {
-            0 => format!("block {height} has no transactions"),
-            number => format!(
-                "block {height} has {}: {}",
-                count(number, "transaction"),
-                list(&listed, MAX_LISTED_TXS)
-            ),
-        })
+        if txs.is_empty() {
+            return Some(format!("block {height} has no transactions"));
+        }
+        let listed: Vec<String> = txs.iter().map(|hash| self.describe_tx(hash)).collect();
+        Some(format!(
+            "block {height} has {}: {}",
+            count(txs.len(), "transaction"),
+            list(&listed, MAX_LISTED_TXS)
+        ))
+    }
+
+    /// Returns the start of a transaction's hash, after its messages if it was generated.
+    fn describe_tx(&self, hash: &str) -> String {
+        let short: String = hash.chars().take(8).collect();
+        match self.messages.get(hash) {
+            Some(messages) => format!("{messages} {short}"),
+            None => short,
+        }
     }
 }
 
 impl View {
     /// Describes each way in which `node` has differed from the others so far.
     pub(crate) fn describe_differences(&self, node: NodeId) -> Vec<String> {
-        let (network, track) = (&self.run.plan().network, &self.nodes[node]);
-        let describe = |difference: &Difference| {
-            network
-                .differing_nodes(*difference)
-                .find(|other| other.name == *track.name())?;
-            match difference {
-                Difference::Reads => Some(count(self.inputs.reads.get(&node)?.0, "read")),
-                Difference::Settings => Some(self.inputs.settings.get(&node)?.join(", ")),
-                Difference::Restart => (!track.process().restarted().is_empty())
-                    .then(|| format!("a restart at height {}", track.process().start_height())),
-                Difference::Replay => track.started().then(|| "a replay from the genesis".to_owned()),
-                Difference::StateSync => track.started().then(|| "state sync".to_owned()),
+        let network = &self.run.plan().network;
+        let mut lines = Vec::new();
+        for &difference in &network.differences {
+            if network
+                .differing_nodes(difference)
+                .any(|other| other.name == *self.nodes[node].name())
+                && let Some(line) = self.describe_difference(node, difference)
+                && !line.is_empty()
+            {
+                lines.push(line);
             }
-        };
-        let lines = network.differences.iter().filter_map(describe);
-        lines.filter(|line| !line.is_empty()).collect()
+        }
+        lines
+    }
+
+    /// Returns `None` if `node` has not differed in this way yet.
+    fn describe_difference(&self, node: NodeId, difference: Difference) -> Option<String> {
+        let track = &self.nodes[node];
+        match difference {
+            Difference::Reads => Some(count(self.inputs.reads.get(&node)?.count, "read")),
+            Difference::Settings => Some(self.inputs.settings.get(&node)?.join(", ")),
+            Difference::Restart if track.process().restarted().is_empty() => None,
+            Difference::Restart => Some(format!("a restart at height {}", track.process().start_height())),
+            Difference::Replay | Difference::StateSync if !track.started() => None,
+            Difference::Replay => Some("a replay from the genesis".to_owned()),
+            Difference::StateSync => Some("state sync".to_owned()),
+        }
     }
 
     /// Returns [`Self::describe_differences`] for each node that has any.

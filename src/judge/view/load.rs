@@ -69,6 +69,11 @@ impl LoadTrack {
         &self.counts
     }
 
+    /// Returns the latest totals; `None` before the first record.
+    fn totals(&self) -> Option<&LoadCounts> {
+        self.counts.last().map(|(_, counts)| counts)
+    }
+
     /// Returns the number of transactions whose commit trialnet has watched for.
     pub(crate) const fn tracked(&self) -> usize {
         self.tracked
@@ -103,10 +108,9 @@ impl LoadTrack {
                 results,
                 ..
             } => {
-                while self
-                    .waiting
-                    .get(1)
-                    .is_some_and(|(at, _)| now.since(*at) > read_timeout(plan))
+                // A window that is still undecided needs the last block before its end, so one older block stays.
+                while let Some((second, _)) = self.waiting.get(1)
+                    && now.since(*second) > read_timeout(plan)
                 {
                     self.waiting.pop_front();
                 }
@@ -136,9 +140,11 @@ impl LoadTrack {
     /// Checks that the nodes accepted some of the transactions that a finished load has delivered.
     pub(crate) fn check_acceptance(&self) -> LoadOutcome {
         let expected = "some of the load's transactions are accepted";
-        match self.counts.last().filter(|(_, counts)| counts.accepted == 0) {
-            Some((_, counts)) if counts.timed_out > 0 => LoadOutcome::Unknown(expected),
-            Some((_, counts)) if counts.refused > 0 => LoadOutcome::Missed(expected),
+        match self.totals() {
+            Some(totals) if totals.accepted > 0 => LoadOutcome::Held,
+            // A node may have accepted a transaction without answering.
+            Some(totals) if totals.timed_out > 0 => LoadOutcome::Unknown(expected),
+            Some(totals) if totals.refused > 0 => LoadOutcome::Missed(expected),
             _ => LoadOutcome::Held,
         }
     }
@@ -158,7 +164,7 @@ impl LoadTrack {
         if self.tracked > 0 {
             return LoadOutcome::Missed(committed);
         }
-        if self.counts.last().is_none_or(|(_, counts)| counts.accepted == 0) {
+        if self.totals().is_none_or(|totals| totals.accepted == 0) {
             return LoadOutcome::Held;
         }
 
@@ -171,14 +177,17 @@ impl LoadTrack {
             .rev()
             .take_while(|block| block.latencies.count() == 0);
         let last_failures: u64 = without_success.map(|block| block.results.failed).sum();
-        let has_success = |block: &Block| !block.results.is_unknown && block.latencies.count() > 0;
+        let has_success = self
+            .blocks
+            .iter()
+            .any(|block| !block.results.is_unknown && block.latencies.count() > 0);
         // The blocks may name the load's transactions differently than the responses.
         let are_empty = self.included == 0 && self.blocks.iter().all(|block| block.results.unmatched == 0);
         if last_failures > 0 && last_failures == self.included {
             LoadOutcome::Failed(committed)
         } else if last_failures >= CONCLUSIVE_FAILURES {
             LoadOutcome::Failed(succeeding)
-        } else if self.blocks.iter().any(has_success) {
+        } else if has_success {
             LoadOutcome::Held
         } else if can_list && is_read && are_empty {
             LoadOutcome::Missed(committed)
@@ -191,59 +200,58 @@ impl LoadTrack {
 
     /// Describes how many of the load's transactions were sent, accepted and committed, and their commit latencies.
     pub(crate) fn describe(&self) -> String {
-        let Some((
-            _,
-            LoadCounts {
-                sent,
-                accepted,
-                refused,
-                timed_out,
-                ..
-            },
-        )) = self.counts.last()
-        else {
+        let Some(totals) = self.totals() else {
             return String::new();
         };
-        let mut parts = vec![format!("sent {sent}, accepted {accepted}, rejected {refused}")];
-        if *timed_out > 0 {
-            parts.push(format!("{timed_out} timed out"));
+        let mut parts = vec![format!(
+            "sent {}, accepted {}, rejected {}",
+            totals.sent, totals.accepted, totals.refused
+        )];
+        if totals.timed_out > 0 {
+            parts.push(format!("{} timed out", totals.timed_out));
         }
-        let with_latencies = |text: String, latencies: Latencies| match [50, 95, 99]
-            .map(|share| latencies.percentile(share))
-        {
-            [Some(median), Some(p95), Some(p99)] => format!("{text} after {median} (median), {p95} (p95), {p99} (p99)"),
-            _ => text,
-        };
+        let succeeded = self.sample_latencies.len();
         if self.included > 0 {
             let latencies = Latencies::merge(self.blocks.iter().map(|block| &block.latencies));
-            parts.push(with_latencies(format!("{} were in blocks", self.included), latencies));
+            parts.push(format!(
+                "{} were in blocks{}",
+                self.included,
+                describe_latencies(&latencies)
+            ));
             let failed: u64 = self.blocks.iter().map(|block| block.results.failed).sum();
             if failed > 0 {
                 parts.push(format!("{failed} of them failed"));
             }
             parts.push(format!(
-                "{} of {} tracked ones were seen to succeed",
-                self.sample_latencies.len(),
+                "{succeeded} of {} tracked ones were seen to succeed",
                 self.tracked
             ));
         } else if self.tracked > 0 {
-            let text = format!(
-                "{} of {} tracked transactions were committed",
-                self.sample_latencies.len(),
+            let latencies = describe_latencies(&self.sample_latencies.iter().copied().collect());
+            parts.push(format!(
+                "{succeeded} of {} tracked transactions were committed{latencies}",
                 self.tracked
-            );
-            parts.push(with_latencies(text, self.sample_latencies.iter().copied().collect()));
-        } else if *accepted > 0 && !self.blocks.is_empty() {
+            ));
+        } else if totals.accepted > 0 && !self.blocks.is_empty() {
             parts.push(format!(
                 "none was found in the blocks up to height {}",
                 self.read_height
             ));
         }
-        parts.extend(
-            self.confirmed
-                .map(|count| format!("{count} were looked up and still committed at the end")),
-        );
-        parts.extend(self.last_error.iter().map(|(_, error)| format!("last error: {error}")));
+        if let Some(count) = self.confirmed {
+            parts.push(format!("{count} were looked up and still committed at the end"));
+        }
+        if let Some((_, error)) = &self.last_error {
+            parts.push(format!("last error: {error}"));
+        }
         parts.join("; ")
+    }
+}
+
+/// Returns a message suffix with the percentiles of `latencies`; empty if there are none.
+fn describe_latencies(latencies: &Latencies) -> String {
+    match [50, 95, 99].map(|percent| latencies.percentile(percent)) {
+        [Some(median), Some(p95), Some(p99)] => format!(" after {median} (median), {p95} (p95), {p99} (p99)"),
+        _ => String::new(),
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::{Condition, Expect, LogPattern, Ms, NodeName, Window};
+use trialnet_model::{Condition, LogPattern, Ms, NodeName, Window};
 
 use crate::text::join_list;
 use crate::view::nodes::{NodeId, Nodes};
@@ -12,6 +12,8 @@ use crate::view::steps::Steps;
 
 /// The maximum number of stored log lines that match a fatal pattern.
 const MAX_FATAL_LINES: usize = 10_000;
+/// The most matching lines that a description quotes.
+const MAX_QUOTED_LINES: usize = 3;
 
 /// The log lines that matched a pattern, and how completely each log was searched.
 #[derive(Clone, Debug, Default)]
@@ -42,13 +44,13 @@ impl Logs {
     /// Stores a log line of `node` that matched `pattern`. A pattern that no `expect.log` uses comes from the chain
     /// adapter and indicates a fatal error.
     pub(super) fn on_line(&mut self, run: &Run, node: NodeId, pattern: &str, line: &str, at: Ms) {
-        let mut expectations = (0..run.plan().steps.len()).filter_map(|step| run.expectation(step));
-        let is_expected =
-            expectations.any(|expect| matches!(&expect.condition, Condition::Log(own) if own.to_string() == pattern));
         self.matches.insert((pattern.to_owned(), node), (at, line.to_owned()));
         if run.closed().is_some() || trialnet_model::record::assertions::PATTERNS.contains(&pattern) {
             return;
         }
+        let mut expectations = (0..run.plan().steps.len()).filter_map(|step| run.expectation(step));
+        let is_expected =
+            expectations.any(|expect| matches!(&expect.condition, Condition::Log(own) if own.to_string() == pattern));
         if !is_expected && !is_recovered_panic(pattern, line) && self.fatal_lines.len() < MAX_FATAL_LINES {
             self.fatal_lines.push((at, node, line.to_owned()));
         }
@@ -57,9 +59,13 @@ impl Logs {
     /// Returns the last log line of `node` that matches `pattern`, unless the line is too old to count for `step`.
     pub(crate) fn line(&self, steps: &Steps, pattern: &LogPattern, step: usize, node: NodeId) -> Option<&str> {
         let (at, line) = self.matches.get(&(pattern.to_string(), node))?;
-        (*at >= steps[step].logs_since()).then_some(line)
+        if *at < steps[step].logs_since() {
+            return None;
+        }
+        Some(line)
     }
 
+    /// Describes which of the `listed` nodes have logged the `pattern` of `step`.
     pub(crate) fn describe(
         &self,
         run: &Run,
@@ -69,25 +75,26 @@ impl Logs {
         step: usize,
         listed: &[NodeId],
     ) -> String {
-        let describe = |node: &NodeId| {
-            let line = self.line(steps, pattern, step, *node)?;
-            Some(format!("{}: {line}", nodes[*node].name()))
-        };
-        let found: Vec<String> = listed.iter().filter_map(describe).take(3).collect();
-        if found.is_empty() {
-            return format!("no line with \"{pattern}\"");
+        let mut found = Vec::new();
+        let mut silent = Vec::new();
+        for &node in listed {
+            let name = nodes[node].name();
+            match self.line(steps, pattern, step, node) {
+                Some(line) if found.len() < MAX_QUOTED_LINES => found.push(format!("{name}: {line}")),
+                Some(_) => {}
+                None => silent.push(name.clone()),
+            }
         }
-        let silent: Vec<_> = listed
-            .iter()
-            .filter(|node| describe(node).is_none())
-            .map(|node| nodes[*node].name().clone())
-            .collect();
-        let needs_all = |expect: &Expect| expect.window != Window::Never && !expect.any_node;
-        if !silent.is_empty() && run.expectation(step).is_some_and(needs_all) {
+        let Some(first) = found.first() else {
+            return format!("no line with \"{pattern}\"");
+        };
+        let needs_all = run
+            .expectation(step)
+            .is_some_and(|expect| expect.window != Window::Never && !expect.any_node);
+        if needs_all && !silent.is_empty() {
             return format!(
-                "no such line on {} (set `any = true` if one node is enough); {}",
-                join_list(silent),
-                found[0]
+                "no such line on {} (set `any = true` if one node is enough); {first}",
+                join_list(silent)
             );
         }
         found.join("; ")
@@ -103,7 +110,10 @@ impl Logs {
 /// Whether `line` matched a `pattern` for panics only because it quotes one that the node has handled. CometBFT rejects
 /// some messages of its peers in this way, and logs `err="recovered from panic: …"`.
 pub(crate) fn is_recovered_panic(pattern: &str, line: &str) -> bool {
-    let Some((before, _)) = line.split_once(pattern).filter(|_| pattern.starts_with("panic")) else {
+    if !pattern.starts_with("panic") {
+        return false;
+    }
+    let Some((before, _)) = line.split_once(pattern) else {
         return false;
     };
     let before = before.to_lowercase();

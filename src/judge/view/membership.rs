@@ -14,12 +14,20 @@ use crate::view::run::Run;
 /// The state of a step that changes the validator set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MembershipTrack {
-    /// The applied changes, as (node, new power, height of the first validator set with that power).
-    applied: Vec<(NodeId, u64, u64)>,
+    applied: Vec<AppliedChange>,
     /// The height that the chain must not exceed if the step's changes halt it; `None` until a change takes effect.
     halt_baseline: Option<HaltBaseline>,
     /// When a later step began that may let a halted chain resume, such as a `start` or another validator set change.
     until: Option<Ms>,
+}
+
+/// A new voting power that is in effect.
+#[derive(Clone, Copy, Debug)]
+struct AppliedChange {
+    node: NodeId,
+    power: u64,
+    /// The height of the first validator set with that power.
+    height: u64,
 }
 
 /// The progress of each step that changes the validator set.
@@ -41,7 +49,7 @@ impl Memberships {
     ) {
         let Some(step) = run.membership_step(id) else { return };
         let changed = self.by_step.entry(step).or_default();
-        changed.applied.push((node, power, height));
+        changed.applied.push(AppliedChange { node, power, height });
         changed.halt_baseline = Some(baseline);
     }
 
@@ -62,7 +70,9 @@ impl Memberships {
     /// Records the height of `node` in the baseline of each change that may still halt the chain.
     pub(super) fn observe_halts(&mut self, node: NodeId, sample: &Sample, slack: u64) {
         for change in self.by_step.values_mut() {
-            if let (Some(baseline), None) = (&mut change.halt_baseline, change.until) {
+            if change.until.is_none()
+                && let Some(baseline) = &mut change.halt_baseline
+            {
                 baseline.observe(node, sample, slack);
             }
         }
@@ -92,14 +102,14 @@ impl Memberships {
     /// Describes the validator set changes that a step made.
     pub(crate) fn describe(&self, nodes: &Nodes, step: usize) -> String {
         let applied = self.by_step.get(&step).map(|changed| changed.applied.as_slice());
-        let mut at: BTreeMap<u64, Vec<String>> = BTreeMap::new();
-        for (node, power, height) in applied.unwrap_or_default() {
-            let change = format!("{}={power}", nodes[*node].name());
-            at.entry(*height).or_default().push(change);
+        let mut by_height: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        for change in applied.unwrap_or_default() {
+            let text = format!("{}={}", nodes[change.node].name(), change.power);
+            by_height.entry(change.height).or_default().push(text);
         }
-        let describe = |(height, powers): (u64, Vec<String>)| {
-            format!("{} in the validator set at height {height}", powers.join(", "))
-        };
-        join_list(at.into_iter().map(describe))
+        let lines = by_height
+            .iter()
+            .map(|(height, powers)| format!("{} in the validator set at height {height}", powers.join(", ")));
+        join_list(lines)
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Index;
 
 use trialnet_model::record::{Query, Record, RpcFailure, Sample};
-use trialnet_model::{Invariant, Ms, Node, NodeName, Plan, Start};
+use trialnet_model::{Invariant, Ms, NodeName, Plan, Start};
 
 use crate::text::join_list;
 use crate::view::nodes::answers::Answers;
@@ -44,12 +44,23 @@ pub(crate) fn to_indices<'a, C: FromIterator<usize>>(nodes: impl IntoIterator<It
     nodes.into_iter().map(|node| node.0).collect()
 }
 
+/// Returns the other end of each of the `links` of `node`. A link is a pair of node indices.
+pub(super) fn peers_of<'a>(
+    links: impl IntoIterator<Item = &'a (usize, usize)>,
+    node: NodeId,
+) -> impl Iterator<Item = NodeId> {
+    let own = links.into_iter().filter(move |(a, b)| *a == node.0 || *b == node.0);
+    own.map(move |&(a, b)| NodeId(if a == node.0 { b } else { a }))
+}
+
 /// The observed state of a node or a service.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeTrack {
     id: NodeId,
     name: String,
     is_started_by_fault: bool,
+    /// Whether the node only tells other nodes about their peers.
+    is_seed: bool,
     /// The scenario's name for the software version that the node currently runs.
     version: String,
     /// The node that now holds this node's original consensus key.
@@ -75,6 +86,7 @@ impl NodeTrack {
             id,
             name: name.to_owned(),
             is_started_by_fault: plan.is_started_by_fault(id.0),
+            is_seed: plan.network.discovery.seed_nodes().contains(&id.0),
             version: node.map(|node| node.version.clone()).unwrap_or_default(),
             key_holder: id,
             started: node.is_some_and(|node| node.start == Start::Auto),
@@ -93,6 +105,10 @@ impl NodeTrack {
 
     pub(crate) const fn is_started_by_fault(&self) -> bool {
         self.is_started_by_fault
+    }
+
+    pub(crate) const fn is_seed(&self) -> bool {
+        self.is_seed
     }
 
     pub(crate) fn version(&self) -> &str {
@@ -146,8 +162,10 @@ impl NodeTrack {
 
     /// Returns the node's latest status response, if it was requested after `since` and no later request has failed.
     pub(crate) fn sample_since(&self, since: Ms) -> Option<&Sample> {
-        let last = self.polls.last();
-        last.filter(|sample| sample.sent > since && self.polls.rpc_failure().is_none())
+        if self.polls.rpc_failure().is_some() {
+            return None;
+        }
+        self.polls.last().filter(|sample| sample.sent > since)
     }
 
     /// Whether the node waits for a `start` step. A fault's node does not: the faults say whether it runs.
@@ -207,10 +225,13 @@ impl Index<NodeId> for Nodes {
 /// The updates, which only [`View::apply`](crate::view::View::apply) makes.
 impl Nodes {
     pub(super) fn new(plan: &Plan) -> Self {
-        let targets = || (0..).map(NodeId).zip(plan.target_names());
+        let names = plan.target_names().enumerate();
+        let tracks: Vec<NodeTrack> = names
+            .map(|(index, name)| NodeTrack::new(plan, NodeId(index), name))
+            .collect();
         Self {
-            tracks: targets().map(|(id, name)| NodeTrack::new(plan, id, name)).collect(),
-            by_name: targets().map(|(id, name)| (name.clone(), id)).collect(),
+            by_name: tracks.iter().map(|node| (node.name.clone(), node.id)).collect(),
+            tracks,
             node_count: plan.network.nodes.len(),
         }
     }
@@ -245,7 +266,8 @@ impl Nodes {
         run: &Run,
         node: NodeId,
         sent: Ms,
-        (cause, detail): (RpcFailure, &str),
+        cause: RpcFailure,
+        detail: &str,
         is_expected: bool,
     ) {
         self.tracks[node.0]
@@ -255,24 +277,31 @@ impl Nodes {
 
     /// Stores the answer of `node` in `record`, if it has one.
     pub(super) fn on_answer(&mut self, run: &Run, node: NodeId, record: &Record) {
+        // The answers are taken out, so that the update can read the other nodes.
         let mut answers = std::mem::take(&mut self.tracks[node.0].answers);
-        // The observer reports each key under the name of its original node, even after a step has moved the key.
-        let key_holder = |name: &str| match self.id_of(name) {
-            Some(original) => self[self[original].key_holder].name.clone(),
-            None => name.to_owned(),
-        };
-        answers.on_record(run.now(), record, key_holder);
+        answers.on_record(run.now(), record, |name| self.key_holder_name(name));
         self.tracks[node.0].answers = answers;
+    }
+
+    /// Returns the name of the node that now holds a key. The observer reports each key under the name of its
+    /// `original` node, even after a step has moved the key, and an unknown key under its address.
+    fn key_holder_name(&self, original: &str) -> String {
+        match self.find(original) {
+            Some(node) => self[node.key_holder].name.clone(),
+            None => original.to_owned(),
+        }
     }
 
     /// Gives `node_id` the time `timeouts.settle` from now on to catch up. A node that starts late in order to differ
     /// may have to execute the whole chain, so only the step that waits for it limits its time.
     pub(super) fn begin_joining(&mut self, run: &Run, node_id: NodeId) {
-        let (network, timeouts) = (&run.plan().network, &run.plan().timeouts);
-        let is_late = |node: &Node| node.start == Start::Manual && network.is_differing(node);
-        let time = match network.nodes.get(node_id.0).is_some_and(is_late) {
-            true => timeouts.run,
-            false => timeouts.settle,
+        let plan = run.plan();
+        let planned = plan.network.nodes.get(node_id.0);
+        let differs = planned.is_some_and(|node| node.start == Start::Manual && plan.network.is_differing(node));
+        let time = if differs {
+            plan.timeouts.run
+        } else {
+            plan.timeouts.settle
         };
         let node = &mut self.tracks[node_id.0];
         node.started = true;
@@ -317,6 +346,16 @@ impl Nodes {
     /// Returns the nodes without the services.
     pub(crate) fn chain_nodes(&self) -> &[NodeTrack] {
         &self.tracks[..self.node_count]
+    }
+
+    /// Returns the nodes without the services, and without those that only a fault starts.
+    pub(crate) fn permanent(&self) -> impl Iterator<Item = &NodeTrack> {
+        self.chain_nodes().iter().filter(|node| !node.is_started_by_fault)
+    }
+
+    /// Returns the node or service with this name.
+    pub(crate) fn find(&self, name: &str) -> Option<&NodeTrack> {
+        Some(&self[self.id_of(name)?])
     }
 
     pub(crate) fn id_of(&self, name: &str) -> Option<NodeId> {
@@ -405,23 +444,33 @@ impl Nodes {
     /// nodes, and the nodes that have not discovered all their peers yet.
     pub(super) fn weakly_connected(&self, run: &Run) -> BTreeSet<usize> {
         let network = &run.plan().network;
-        let seeds = network.discovery.seed_nodes();
-        let lacks_peers = |index: &usize| {
-            let peers = network.links.iter().filter(|(from, _)| from == index);
-            let started =
-                peers.filter(|(_, to)| !seeds.contains(to) && self.tracks.get(*to).is_some_and(|to| to.started));
-            self.tracks[*index].answers.max_peers() < Some(started.count() as u64)
-        };
-        let discovers = |index: &usize| network.discovery.seeds.iter().any(|(node, _)| node == index);
-        let is_weak = |index: &usize| seeds.contains(index) || discovers(index) && lacks_peers(index);
-        (0..self.node_count).filter(is_weak).collect()
+        let mut weak = BTreeSet::new();
+        for node in self.chain_nodes() {
+            let discovers_peers = network.discovery.seeds.iter().any(|(index, _)| *index == node.id.0);
+            if node.is_seed || (discovers_peers && self.has_undiscovered_peers(run, node)) {
+                weak.insert(node.id.0);
+            }
+        }
+        weak
+    }
+
+    /// Whether `node` has never had as many peers as there are started nodes for it to dial, not counting seed nodes.
+    fn has_undiscovered_peers(&self, run: &Run, node: &NodeTrack) -> bool {
+        let links = run.plan().network.links.iter().filter(|(from, _)| *from == node.id.0);
+        let peers = links.filter_map(|(_, to)| self.tracks.get(*to));
+        let expected = peers.filter(|peer| peer.started && !peer.is_seed).count();
+        node.answers.max_peers() < Some(expected as u64)
     }
 
     /// Limits `height` to the highest height that two nodes have finalized, if the nodes report one.
     pub(crate) fn limit_to_finalized(&self, height: u64) -> u64 {
         let mut finalized: Vec<u64> = self.tracks.iter().filter_map(|node| node.polls.finalized()).collect();
         finalized.sort_unstable_by(|a, b| b.cmp(a));
-        (finalized.get(1).or(finalized.first())).map_or(height, |finalized| height.min(*finalized))
+        match finalized[..] {
+            [] => height,
+            [only] => height.min(only),
+            [_, second, ..] => height.min(second),
+        }
     }
 
     /// Lists the last height of each started node, for messages.
@@ -439,21 +488,31 @@ impl Nodes {
     /// Describes the auto-started nodes that have no valid status response; `None` if there are none. Nodes that fail
     /// in the same way are grouped, and invalid responses come first.
     pub(crate) fn startup_failures(&self, run: &Run) -> Option<String> {
-        let mut groups: BTreeMap<(bool, &str), Vec<String>> = BTreeMap::new();
+        // The names of the nodes, by the detail of their failure.
+        let mut invalid: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut unreachable: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (node, planned) in self.tracks.iter().zip(&run.plan().network.nodes) {
-            let failure = match node.polls.rpc_failure() {
-                _ if planned.start != Start::Auto => continue,
-                Some(streak) => (streak.cause != RpcFailure::InvalidResponse, streak.detail.as_str()),
-                None if node.polls.last().is_none() => (true, "not observed"),
+            if planned.start != Start::Auto {
+                continue;
+            }
+            let group = match node.polls.rpc_failure() {
+                Some(streak) if streak.cause == RpcFailure::InvalidResponse => invalid.entry(&streak.detail),
+                Some(streak) => unreachable.entry(&streak.detail),
+                None if node.polls.last().is_none() => unreachable.entry("not observed"),
                 None => continue,
             };
-            groups.entry(failure).or_default().push(node.name.clone());
+            group.or_default().push(node.name.clone());
         }
-        let describe = |((unreachable, detail), nodes)| match unreachable {
-            true => format!("no response from {} ({detail})", join_list(nodes)),
-            false => format!("invalid response from {}: {detail}", join_list(nodes)),
-        };
-        let failures: Vec<String> = groups.into_iter().map(describe).collect();
-        (!failures.is_empty()).then(|| failures.join("; "))
+        let mut failures = Vec::new();
+        for (detail, nodes) in invalid {
+            failures.push(format!("invalid response from {}: {detail}", join_list(nodes)));
+        }
+        for (detail, nodes) in unreachable {
+            failures.push(format!("no response from {} ({detail})", join_list(nodes)));
+        }
+        if failures.is_empty() {
+            return None;
+        }
+        Some(failures.join("; "))
     }
 }

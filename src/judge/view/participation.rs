@@ -88,7 +88,10 @@ impl Participation {
             BuiltinSeries::Proposed => self.shows_proposers,
             _ => self.shows_signers,
         };
-        is_shown.then(|| self.counts.get(&(series, node)).copied().unwrap_or(0))
+        if !is_shown {
+            return None;
+        }
+        Some(self.counts.get(&(series, node)).copied().unwrap_or(0))
     }
 
     /// Whether a block was skipped after the time `since`, so that the counts may be too low.
@@ -103,9 +106,15 @@ impl Participation {
 
     /// Returns the last height whose participants are known, if reading them has fallen behind the chain.
     pub(crate) fn unread_above(&self, run: &Run, chain: &Chain) -> Option<u64> {
-        let (read, is_followed) = (self.read_height, self.shows_proposers || self.shows_signers);
+        if !self.shows_proposers && !self.shows_signers {
+            return None;
+        }
+        let due = chain.quorum_height_at(run.now().since(MAX_GAP));
         // A block's signatures are final only in the next block.
-        (is_followed && read.saturating_add(1) < chain.quorum_height_at(run.now().since(MAX_GAP))).then_some(read)
+        if self.read_height.saturating_add(1) >= due {
+            return None;
+        }
+        Some(self.read_height)
     }
 }
 

@@ -30,6 +30,7 @@ impl View {
                 let last = self.nodes[node].polls().last();
                 let was_observed = last.is_none_or(|last| now.since(last.sent) <= MAX_GAP);
                 self.nodes.process_mut(node).on_exited(now, was_observed);
+                // Such a node writes its latest blocks to disk only in a clean shutdown.
                 if *code != Some(0) && self.run.plan().network.may_lose_blocks() {
                     self.nodes.data_mut(node).lower_floor(now, 0);
                 }
@@ -63,10 +64,12 @@ impl View {
     }
 
     fn on_unrequested_exit(&mut self, node: NodeId, component: &str, exit: &str) {
+        // No other fault can target such a node, so nothing exempts its exit.
         if self.nodes[node].is_started_by_fault() {
             self.change = Some(Change::UnexpectedExit(node));
             return;
         }
+        // An exit at an upgrade height begins the node's upgrade, which then accounts for it.
         self.attribute_configured_halt(node);
         let batch = self.upgrades.find_batch_for_exit(&self.run, &self.faults, node, exit);
         self.faults.mark_started(&self.run, batch.as_slice());
@@ -83,19 +86,22 @@ impl View {
         self.txs.mark_stale(node_id);
         self.faults.record_restart(&self.run, node_id);
         let node = &self.nodes[node_id];
-        let starts_node = |action: &Action| matches!(action, Action::Start { nodes } if nodes.contains(node.name()));
-        let by_step = self.steps.running_actions(&self.run).any(starts_node);
+        let by_step = self
+            .steps
+            .running_actions(&self.run)
+            .any(|action| matches!(action, Action::Start { nodes } if nodes.contains(node.name())));
         let is_expected = generation < 2
             || by_step
             || self.exemptions().of_restart(node_id).is_some()
             || !self.chain.is_past_startup(&self.run, &self.nodes);
-        // The crash already has a finding.
+        // A restart after a crash needs no finding of its own.
         let is_new = !is_expected && !node.process().crashed();
         let joins = !self.nodes.is_service(node_id) && !node.is_started_by_fault() && (!node.started() || by_step);
-        let height = self
-            .run
-            .ready()
-            .map_or(0, |_| self.chain.highest_possible_height(&self.run));
+        let height = if self.run.ready().is_some() {
+            self.chain.highest_possible_height(&self.run)
+        } else {
+            0
+        };
 
         self.nodes
             .process_mut(node_id)

@@ -23,26 +23,26 @@ impl View {
     /// Returns whether the branch of `node` is known up to `height`, as far as the observer records it.
     #[must_use]
     pub fn knows_branch(&self, node: &str, height: u64) -> bool {
-        !self.run.plan().network.records_branches()
-            || self
-                .nodes
-                .id_of(node)
-                .is_some_and(|node_id| self.branches.tip(node_id) >= height)
+        if !self.run.plan().network.records_branches() {
+            return true;
+        }
+        self.nodes
+            .id_of(node)
+            .is_some_and(|node| self.branches.tip(node) >= height)
     }
 
     /// Returns the responding node with the greatest height; `None` if all that respond lag behind the chain.
     #[must_use]
     pub fn highest_responding_node(&self) -> Option<String> {
         // The polls of two nodes may be a block apart.
-        let is_current = |node: &NodeTrack| node.height() >= Some(self.chain.max_height().saturating_sub(1));
-        let responding = self
+        let least = self.chain.max_height().saturating_sub(1);
+        let current = self
             .nodes
             .iter()
-            .rev()
-            .filter(|node| node.is_responding() && is_current(node));
-        responding
-            .max_by_key(|node| node.height())
-            .map(|node| node.name().clone())
+            .filter(|node| node.is_responding() && node.height() >= Some(least));
+        // Reversed, so that the first node wins a tie.
+        let highest = current.rev().max_by_key(|node| node.height())?;
+        Some(highest.name().clone())
     }
 
     /// Returns the height of the upgrade plan that the step with this `id` has passed, once the chain has reached it.
@@ -60,11 +60,10 @@ impl View {
     /// Returns whether `node` is at most one block from the upgrade at `height`, or has logged its halt there.
     #[must_use]
     pub fn has_reached_upgrade(&self, node: &str, height: u64) -> bool {
-        let has_reached = |node_id: NodeId| {
-            self.nodes[node_id].polls().max_height() + 1 >= height
-                || self.upgrade_halts().has_logged_halt(node_id, height)
+        let Some(node) = self.nodes.find(node) else {
+            return false;
         };
-        self.nodes.id_of(node).is_some_and(has_reached)
+        node.polls().max_height() + 1 >= height || self.upgrade_halts().has_logged_halt(node.id(), height)
     }
 
     /// Returns whether the miners of a longest-chain network may be separated, so that no block can count as final.
@@ -154,16 +153,24 @@ impl View {
     /// Returns the validators that follow the chain after the last step, but have not shown that they still sign. Each
     /// must sign the last block of the steps or a later one; once a later one is known, only those count.
     pub(crate) fn list_owed_signatures(&self) -> Vec<NodeId> {
-        let is_checked = !self.run.is_disabled(Invariant::Participation) && !self.recovery().may_idle();
-        let Some(goal) = self.settle.goal().filter(|_| is_checked) else {
+        if self.run.is_disabled(Invariant::Participation) || self.recovery().may_idle() {
+            return Vec::new();
+        }
+        let Some(goal) = self.settle.goal() else {
             return Vec::new();
         };
-        let above = goal.saturating_sub(u64::from(self.participation.read_height() <= goal));
+        let knows_later_block = self.participation.read_height() > goal;
+        let above = if knows_later_block {
+            goal
+        } else {
+            goal.saturating_sub(1)
+        };
         let mut silent = self.nodes.ids_where(|node| {
             self.chain.power(&self.nodes, node) > 0
                 && self.participation.is_silent_above(node, above)
                 && self.exemptions().of_signature(node).is_none()
         });
+        // The quorum calculation in `settling` is slow, and rarely needed.
         if !silent.is_empty() {
             let settling = self.recovery().settling().unwrap_or_default();
             silent.retain(|node| settling.get(node) != Some(&Settling::Exempt));
@@ -214,8 +221,10 @@ impl View {
     /// Returns whether `node` runs, but need not respond until the faults let it reach a quorum.
     #[must_use]
     pub fn awaits_quorum(&self, node: &str) -> bool {
-        let index = self.nodes.id_of(node);
-        index.is_some_and(|node_id| self.nodes[node_id].join_by().is_some() && self.calculator().awaits_quorum(node_id))
+        let Some(node) = self.nodes.find(node) else {
+            return false;
+        };
+        node.join_by().is_some() && self.calculator().awaits_quorum(node.id())
     }
 
     /// Returns the height that a quorum of nodes has reached.
@@ -239,34 +248,40 @@ impl View {
     /// Returns the last height that a node reported.
     #[must_use]
     pub fn height(&self, node: &str) -> Option<u64> {
-        self.nodes[self.nodes.id_of(node)?].height()
+        self.nodes.find(node)?.height()
     }
 
     /// Whether a quorum has committed a block, and every node that starts automatically responds to RPC.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        // This runs for every record, and describing a large network is slow.
-        let responds = |node: &NodeTrack| !node.started() || node.polls().last().is_some();
-        self.chain.quorum_height() > 0
-            && self.nodes.chain_nodes().iter().all(responds)
-            && self.waiting_for_ready().is_none()
+        // This runs for every record, and describing a large network is slow, so the cheap conditions come first.
+        if self.chain.quorum_height() == 0 {
+            return false;
+        }
+        let mut nodes = self.nodes.chain_nodes().iter();
+        if nodes.any(|node| node.started() && node.polls().last().is_none()) {
+            return false;
+        }
+        self.waiting_for_ready().is_none()
     }
 
     /// Whether every running node is within `max_lag` blocks of the quorum height; always `true` if `max_lag` is
     /// disabled. At startup, a node may lag only because its pod started later than the others.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        let mut started = self
+        if self.run.is_disabled(Invariant::MaxLag) {
+            return true;
+        }
+        let mut running = self
             .nodes
             .chain_nodes()
             .iter()
             .filter(|node| node.process().alive() == Some(true));
-        // A node that still syncs may fall behind again when it switches to consensus.
-        let has_joined = |node: &NodeTrack| {
-            self.chain.has_joined(&self.run, node.polls().max_height())
-                && node.polls().last().is_none_or(|last| !last.catching_up)
-        };
-        self.run.is_disabled(Invariant::MaxLag) || started.all(has_joined)
+        running.all(|node| {
+            // A node that still syncs may fall behind again when it switches to consensus.
+            let is_syncing = node.polls().last().is_some_and(|last| last.catching_up);
+            !is_syncing && self.chain.has_joined(&self.run, node.polls().max_height())
+        })
     }
 
     fn starts_with_network(&self, node: NodeId) -> bool {
@@ -275,9 +290,10 @@ impl View {
 
     /// Returns the nodes that start with the network and do not respond.
     pub(crate) fn list_unresponsive_initial_nodes(&self) -> Vec<NodeId> {
-        let is_unresponsive = |node: &NodeTrack| node.polls().last().is_none() || node.polls().rpc_failure().is_some();
-        self.nodes
-            .ids_where(|node_id| self.starts_with_network(node_id) && is_unresponsive(&self.nodes[node_id]))
+        self.nodes.ids_where(|node| {
+            let polls = self.nodes[node].polls();
+            self.starts_with_network(node) && (polls.last().is_none() || polls.rpc_failure().is_some())
+        })
     }
 
     /// Describes what is missing before the network [is ready](Self::is_ready); `None` if nothing is.
@@ -291,25 +307,37 @@ impl View {
         if self.chain.quorum_height() == 0 {
             return Some(format!("the first block; {}", self.nodes.describe_heights()));
         }
-        // A node reports the first block before it writes the genesis state to disk, and does not respond meanwhile.
+        if self.may_be_loading_genesis() {
+            return Some(format!(
+                "the second block of every node; {}",
+                self.nodes.describe_heights()
+            ));
+        }
+        None
+    }
+
+    /// Whether a node may still be writing the state of the scenario's own genesis to disk. It reports the first block
+    /// before that, and does not respond meanwhile.
+    fn may_be_loading_genesis(&self) -> bool {
         let network = &self.run.plan().network;
-        let first = self.run.plan().network.initial_height.unwrap_or(1);
-        let is_loading =
-            |node: NodeId| self.starts_with_network(node) && self.nodes[node].polls().max_height() <= first;
-        (network.overrides.genesis_source.is_some() && !self.nodes.ids_where(is_loading).is_empty())
-            .then(|| format!("the second block of every node; {}", self.nodes.describe_heights()))
+        if network.overrides.genesis_source.is_none() {
+            return false;
+        }
+        let first = network.initial_height.unwrap_or(1);
+        let mut nodes = self.nodes.chain_nodes().iter();
+        nodes.any(|node| self.starts_with_network(node.id()) && node.polls().max_height() <= first)
     }
 
     /// Returns the highest finalized height that a node has reported; `None` if it has reported none.
     #[must_use]
     pub fn finalized_height(&self, node: &str) -> Option<u64> {
-        self.nodes[self.nodes.id_of(node)?].polls().finalized()
+        self.nodes.find(node)?.polls().finalized()
     }
 
     /// Returns the validator set that `node` last reported, as (height, voting power by node name).
     #[must_use]
     pub fn validators_of(&self, node: &str) -> Option<(u64, &BTreeMap<String, u64>)> {
-        let reported = self.nodes[self.nodes.id_of(node)?].answers().validators()?;
+        let reported = self.nodes.find(node)?.answers().validators()?;
         Some((reported.height, &reported.powers))
     }
 
@@ -317,10 +345,13 @@ impl View {
     /// validator set that most nodes report does so too.
     #[must_use]
     pub fn power_applied_at(&self, node: &str, power: u64) -> Option<u64> {
-        let counts = self.chain.power(&self.nodes, self.nodes.id_of(node)?) == power;
-        let sets = self.nodes.iter().filter_map(|node| node.answers().validators());
-        let reported = sets.filter(|set| set.power_of(node) == power);
-        reported.map(|set| set.height).max().filter(|_| counts)
+        if self.chain.power(&self.nodes, self.nodes.id_of(node)?) != power {
+            return None;
+        }
+        let sets = self.nodes.iter().filter_map(|reporter| reporter.answers().validators());
+        sets.filter(|set| set.power_of(node) == power)
+            .map(|set| set.height)
+            .max()
     }
 
     /// Lists the current validators and their voting powers as `name=power`.
@@ -334,33 +365,30 @@ impl View {
     /// Whether `node` responds, and no fault keeps it from doing so.
     #[must_use]
     pub fn can_be_read(&self, node: &str) -> bool {
-        let Some(node) = self.nodes.id_of(node) else {
+        let Some(node) = self.nodes.find(node) else {
             return false;
         };
-        let track = &self.nodes[node];
-        track.is_responding() && track.process().alive() != Some(false) && !self.faults.is_held_down(node)
+        node.is_responding() && !node.process().has_exited() && !self.faults.is_held_down(node.id())
     }
 
     /// Whether the node's process is known to have exited.
     #[must_use]
     pub fn has_exited(&self, node: &str) -> bool {
-        self.nodes
-            .id_of(node)
-            .is_some_and(|node_id| self.nodes[node_id].process().alive() == Some(false))
+        self.nodes.find(node).is_some_and(|node| node.process().has_exited())
     }
 
     /// Returns when a process of the node was last started.
     #[must_use]
     pub fn process_started(&self, node: &str) -> Option<Ms> {
-        Some(self.nodes[self.nodes.id_of(node)?].process().started_at())
+        Some(self.nodes.find(node)?.process().started_at())
     }
 
     /// Whether the node's processes were all started before the chain reached `height`.
     #[must_use]
     pub fn has_run_since(&self, node: &str, height: u64) -> bool {
         self.nodes
-            .id_of(node)
-            .is_some_and(|node_id| self.nodes[node_id].process().start_height() < height)
+            .find(node)
+            .is_some_and(|node| node.process().start_height() < height)
     }
 
     /// Whether a node responds, and either reports that it is syncing or is at least two blocks behind the quorum.
@@ -377,7 +405,7 @@ impl View {
 
     /// `None` unless the node's current process responds.
     fn read_is_behind(&self, node: &str) -> Option<bool> {
-        let track = Some(&self.nodes[self.nodes.id_of(node)?]).filter(|track| track.is_responding())?;
+        let track = self.nodes.find(node).filter(|track| track.is_responding())?;
         let sample = track.sample_since(track.process().started_at())?;
         Some(sample.catching_up || self.quorum_height().saturating_sub(sample.height) >= 2)
     }
@@ -385,40 +413,32 @@ impl View {
     /// Returns the highest height that is final on every responding node that is not catching up; 0 if there is none.
     #[must_use]
     pub fn lowest_final_height(&self) -> u64 {
-        let is_current =
-            |node: NodeId| self.nodes[node].is_responding() && !self.is_catching_up(self.nodes[node].name());
-        let nodes = self
-            .nodes
-            .ids_where(|node| self.nodes[node].started() && is_current(node));
-        nodes
-            .into_iter()
-            .map(|node| self.chain.final_height_of(&self.nodes, node))
-            .min()
-            .unwrap_or(0)
+        let nodes = self.nodes.chain_nodes().iter();
+        let current = nodes.filter(|node| node.is_responding() && !self.is_catching_up(node.name()));
+        let heights = current.map(|node| self.chain.final_height_of(&self.nodes, node.id()));
+        heights.min().unwrap_or(0)
     }
 
     /// Returns the running nodes that must follow the chain: all but a fault's nodes, seed nodes and disconnected
     /// nodes.
     #[must_use]
     pub fn following_nodes(&self) -> Vec<NodeName> {
-        let is_running = |node: NodeId| self.nodes[node].started() && self.nodes[node].process().alive() != Some(false);
-        let nodes = self
-            .nodes
-            .ids_where(|node| is_running(node) && !self.quorum.liveness().disconnected.contains(&node));
-        self.nodes.names(&nodes)
+        let following = self.nodes.ids_where(|node| {
+            let is_running = self.nodes[node].started() && !self.nodes[node].process().has_exited();
+            is_running && !self.quorum.liveness().disconnected.contains(&node)
+        });
+        self.nodes.names(&following)
     }
 
     /// Whether the backend has finished injecting the fault `id`.
     #[must_use]
     pub fn is_injected(&self, id: &str) -> bool {
-        self.faults
-            .id_of(id)
-            .is_some_and(|fault| self.faults[fault].injected().is_some())
+        self.faults.find(id).is_some_and(|tracked| tracked.injected().is_some())
     }
 
     /// Returns the number of unexpected exits and restarts of a node; `None` if there is no such node.
     #[must_use]
     pub fn restarts(&self, node: &str) -> Option<u64> {
-        Some(self.nodes[self.nodes.id_of(node)?].process().restarts())
+        Some(self.nodes.find(node)?.process().restarts())
     }
 }

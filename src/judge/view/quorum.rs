@@ -1,4 +1,4 @@
-//! Whether the chain must make progress or halt under the current faults. The module `calculator` computes that.
+//! Whether the chain must make progress or halt under the current faults. `quorum_calculator` computes that.
 
 pub(super) mod inputs;
 

@@ -4,15 +4,14 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
-use trialnet_model::{Capability, Ms, Targets, quorum};
+use trialnet_model::{Capability, Ms, quorum};
 
 use crate::declared_quorum::{find_declared_halt, find_declared_quorum};
-use crate::effects::{Side, block_time_under_delay, effects_of, grant_quorum, sides};
+use crate::effects::{Side, block_time_under_delay, grant_quorum, sides};
 use crate::view::chain::Chain;
-use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
 use crate::view::membership::Memberships;
-use crate::view::nodes::{NodeId, NodeTrack, Nodes, to_indices, to_node_ids};
+use crate::view::nodes::{NodeId, Nodes, peers_of, to_node_ids};
 use crate::view::quorum::{LivenessView, Quorum, SafetyView};
 use crate::view::run::Run;
 
@@ -48,49 +47,51 @@ impl QuorumCalculator<'_> {
         let now = self.run.now();
         let absent = self.nodes.absent();
         let (while_recovering, without_quorum) = self.analyze(&set);
+
         // A reverted fault lets its targets lag for a while, but no longer lets the chain halt.
-        let active: Vec<_> = set
-            .iter()
-            .copied()
-            .filter(|fault| self.faults[*fault].is_declared())
-            .collect();
+        let mut active = set.clone();
+        active.retain(|fault| self.faults[*fault].is_declared());
         let offline = self.nodes.ids_where(|node| self.nodes[node].may_be_offline());
-        let (mut required, _) = self.analyze_without(&active, &offline);
-        let finalizes = required == ExpectedLiveness::MustProgress;
-        let mut allowance = block_time_under_delay(self.faults.max_link_delay(self.run));
+        let (required, _) = self.analyze_without(&active, &offline);
+        let must_finalize = required == ExpectedLiveness::MustProgress;
+
+        let mut must_progress = must_finalize;
+        let mut delay_allowance = block_time_under_delay(self.faults.max_link_delay(self.run));
         let mut recovery_needs_finality = false;
         if self.chain.net().consensus.builds_without_quorum() {
+            // Such a chain only slows down, because the slots of the missing validators stay empty.
             let max_stall = self.run.plan().invariants.max_stall;
-            if let Some(limit) = quorum::time_at_reduced_pace(
-                self.chain.net(),
-                &self.faults.effects(self.run, &set, &absent),
-                max_stall,
-            ) {
-                required = ExpectedLiveness::MustProgress;
-                allowance = allowance + limit.since(max_stall);
+            let effects = self.faults.effects(self.run, &set, &absent);
+            if let Some(limit) = quorum::time_at_reduced_pace(self.chain.net(), &effects, max_stall) {
+                must_progress = true;
+                delay_allowance = delay_allowance + limit.since(max_stall);
             }
-            let mut remaining = set.clone();
-            remaining.retain(|fault| self.faults[*fault].revert_verified().is_none());
-            recovery_needs_finality = self.analyze(&remaining).0 == ExpectedLiveness::MustProgress;
+            let mut unreverted = set.clone();
+            unreverted.retain(|fault| self.faults[*fault].revert_verified().is_none());
+            let (after_reverts, _) = self.analyze(&unreverted);
+            recovery_needs_finality = after_reverts == ExpectedLiveness::MustProgress;
         }
+
+        // A step that expects no new blocks overrules even the reduced pace.
         let overruled_by = self.find_declared_halt(&active);
-        let overruling = overruled_by.map(|step| &self.run.plan().steps[step]);
-        if overruling.is_some_and(|step| step.expected_halt().or(step.stalling_fault()).is_some()) {
-            required = ExpectedLiveness::Undetermined;
+        if let Some(step) = overruled_by.map(|step| &self.run.plan().steps[step])
+            && (step.expected_halt().is_some() || step.stalling_fault().is_some())
+        {
+            must_progress = false;
         }
-        let same = set == previous.set && absent == previous.absent;
-        let live_since = (required == ExpectedLiveness::MustProgress).then(|| previous.live_since.unwrap_or(now));
+
+        let is_unchanged = set == previous.set && absent == previous.absent;
         LivenessView {
-            since: if same { previous.since } else { now },
-            live_since,
-            finalizing_since: finalizes.then(|| previous.finalizing_since.unwrap_or(now)),
+            since: if is_unchanged { previous.since } else { now },
+            live_since: holds_since(must_progress, previous.live_since, now),
+            finalizing_since: holds_since(must_finalize, previous.finalizing_since, now),
             recovery_needs_finality,
             set,
             absent,
             needs_recovering_nodes: while_recovering != ExpectedLiveness::MustProgress,
             without_quorum,
             disconnected,
-            delay_allowance: allowance,
+            delay_allowance,
             overruled_by,
         }
     }
@@ -115,9 +116,13 @@ impl QuorumCalculator<'_> {
         };
         let minority = members(&sides, false);
         let stopped = set.iter().flat_map(|fault| self.faults[*fault].stopped_nodes());
+        let mut halt_baseline = None;
+        if !set.is_empty() {
+            halt_baseline = Some(self.faults.current_halt_baseline(self.run, self.chain));
+        }
         SafetyView {
             stopped: stopped.collect(),
-            halt_baseline: (!set.is_empty()).then(|| self.faults.current_halt_baseline(self.run, self.chain)),
+            halt_baseline,
             halted: !sides.iter().any(|side| side.has_quorum),
             set,
             absent: absent.to_vec(),
@@ -142,11 +147,13 @@ impl QuorumCalculator<'_> {
             let seeds = self.run.plan().network.discovery.seed_nodes();
             return (ExpectedLiveness::MustProgress, to_node_ids(seeds));
         }
-        let liveness = |effects: &[Effect]| quorum::evaluate(self.chain.net(), effects).liveness;
-        let mut required = liveness(&effects);
+        let mut required = quorum::evaluate(self.chain.net(), &effects).liveness;
+        // Progress is required only if it does not depend on links that may not exist.
         effects.push(Effect::Down(self.nodes.weakly_connected(self.run)));
         if required == ExpectedLiveness::MustProgress
-            && (is_overruled || self.may_lack_links() || liveness(&effects) != required)
+            && (is_overruled
+                || self.may_lack_links()
+                || quorum::evaluate(self.chain.net(), &effects).liveness != required)
         {
             required = ExpectedLiveness::Undetermined;
         }
@@ -164,43 +171,40 @@ impl QuorumCalculator<'_> {
             return false;
         }
         // A restart or a revert that is in progress ends only when this node responds, so it cannot be the cause.
-        let remains = |tracked: &FaultTrack| {
+        let remaining = self.faults.ids_where(|tracked| {
             let is_restart = tracked.impact().terminates_processes() && !tracked.impact().stops_running();
             tracked.is_declared() && !is_restart && tracked.ending().or(tracked.reverted()).is_none()
-        };
-        let (liveness, without_quorum) =
-            self.analyze_without(&self.faults.ids_where(remains), &self.nodes.not_started());
+        });
+        let (liveness, without_quorum) = self.analyze_without(&remaining, &self.nodes.not_started());
         liveness != ExpectedLiveness::MustProgress || without_quorum.contains(&node)
     }
 
     /// Returns the index of a step that declares the quorum lost under the faults in `set` and the current validators.
     fn find_declared_halt(&self, set: &[FaultId]) -> Option<usize> {
-        find_declared_halt(self.run.plan(), |id| match self.faults.id_of(id) {
-            Some(_) => set.iter().any(|fault| self.faults[*fault].matches_id(id)),
-            None => self
-                .memberships
-                .halt_baseline_of(self.run, self.faults, id)
-                .is_some_and(|(_, until)| until.is_none()),
+        find_declared_halt(self.run.plan(), |id| {
+            if self.faults.id_of(id).is_some() {
+                return set.iter().any(|fault| self.faults[*fault].matches_id(id));
+            }
+            // Any other ID is that of a validator set change, which counts until a step may have restored the quorum.
+            let change = self.memberships.halt_baseline_of(self.run, self.faults, id);
+            change.is_some_and(|(_, until)| until.is_none())
         })
     }
 
     /// Whether an attached pod has never had as many peers as the quorum analysis assumes. Such a network may split
     /// under a fault that the analysis considers harmless.
     fn may_lack_links(&self) -> bool {
-        let lacks_links = |node: &NodeTrack| {
-            let index = node.id().index();
-            let is_started = |index: usize| self.nodes[NodeId::from_index(index)].started();
-            let links = self
-                .chain
-                .net()
-                .links
-                .iter()
-                .filter(|(a, b)| *a == index || *b == index);
-            let peers = links.filter(|(a, b)| is_started(*a) && is_started(*b));
-            node.answers().max_peers() < Some(peers.count() as u64)
-        };
         let mut started = self.nodes.chain_nodes().iter().filter(|node| node.started());
-        started.any(|node| !self.run.plan().node_has(node.name(), Capability::KnownSpec) && lacks_links(node))
+        started.any(|node| {
+            !self.run.plan().node_has(node.name(), Capability::KnownSpec)
+                && node.answers().max_peers() < Some(self.count_started_peers(node.id()))
+        })
+    }
+
+    /// Returns how many of the nodes that the quorum analysis links to `node` have been started.
+    fn count_started_peers(&self, node: NodeId) -> u64 {
+        let peers = peers_of(&self.chain.net().links, node);
+        peers.filter(|peer| self.nodes[*peer].started()).count() as u64
     }
 
     /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
@@ -209,30 +213,24 @@ impl QuorumCalculator<'_> {
     /// counts as active until its targets have caught up or its recovery timeout has expired.
     pub(crate) fn budget_conflict(&self, id: &str) -> Option<String> {
         let chaos = self.run.plan().chaos.as_ref()?;
-        let tracked = &self.faults[self.faults.id_of(id)?];
+        let tracked = self.faults.find(id)?;
         let targets: BTreeSet<NodeId> = to_node_ids(self.run.plan().affected_nodes(tracked.fault()));
-        let mut affected = targets.clone();
         let in_effect = self.faults.ids_where(|other| other.may_be_in_effect(self.run.now()));
-        // A generated schedule leaves the targets of each of its own faults time to catch up.
-        let takes_budget = |other: &&FaultTrack| {
-            let only_slows_links = other.impact().acts_on_links() && other.impact().only_degrades();
-            !only_slows_links || other.step().is_none() && chaos.margin > Ms(0)
-        };
-        for other in in_effect.iter().map(|fault| &self.faults[*fault]).filter(takes_budget) {
+
+        let mut affected = targets.clone();
+        for other in in_effect.iter().map(|fault| &self.faults[*fault]) {
+            if !takes_budget(chaos, other) {
+                continue;
+            }
             let theirs = self.affected_by(other);
             if let Some(node) = targets.intersection(&theirs).next() {
-                let name = self.nodes[*node].name();
-                let kind = other.fault().keyword();
-                let other_id = &other.fault().id;
-                return Some(if other.is_declared() {
-                    format!("{kind} {other_id} is still active on {name}")
-                } else {
-                    format!("{name} has not caught up after {kind} {other_id}")
-                });
+                return Some(describe_shared_node(self.nodes[*node].name(), other));
             }
             affected.extend(theirs);
         }
-        if let Some(max_targets) = chaos.max_targets.filter(|max_targets| affected.len() > *max_targets) {
+        if let Some(max_targets) = chaos.max_targets
+            && affected.len() > max_targets
+        {
             return Some(format!(
                 "{} nodes would be targeted at once, more than the limit of {max_targets}",
                 affected.len()
@@ -241,15 +239,22 @@ impl QuorumCalculator<'_> {
         if chaos.allow_halt {
             return None;
         }
-        let mut effects = self.faults.effects(self.run, &in_effect, &self.nodes.absent());
-        effects.extend(effects_of(
-            self.run.plan(),
-            tracked.fault(),
-            &to_indices::<Vec<_>>(tracked.targets().iter()),
-        ));
+        self.describe_possible_halt(&in_effect, tracked)
+    }
+
+    /// Describes how the chain could halt if `added` joined the faults `in_effect`; `None` if it could not.
+    fn describe_possible_halt(&self, in_effect: &[FaultId], added: &FaultTrack) -> Option<String> {
+        let targets: Vec<usize> = to_indices(added.targets().iter());
+        let mut effects = self.faults.effects(self.run, in_effect, &self.nodes.absent());
+        effects.extend(effects_of(self.run.plan(), added.fault(), &targets));
+        if effects.is_empty() {
+            return None;
+        }
         let analysis = quorum::evaluate_budget(self.chain.net(), &effects);
-        let may_halt = !effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress;
-        may_halt.then(|| format!("the chain could halt: {}", analysis.explanation))
+        if analysis.liveness == ExpectedLiveness::MustProgress {
+            return None;
+        }
+        Some(format!("the chain could halt: {}", analysis.explanation))
     }
 
     /// Returns the nodes that a fault affects. A node that a `start` step has restarted is omitted once
@@ -262,6 +267,14 @@ impl QuorumCalculator<'_> {
         affected.retain(|node| !tracked.released().contains(node) || self.nodes[*node].join_by().is_some());
         affected
     }
+}
+
+/// Returns since when a condition has held without a break, given its `previous` start; `None` unless it `holds` now.
+fn holds_since(holds: bool, previous: Option<Ms>, now: Ms) -> Option<Ms> {
+    if !holds {
+        return None;
+    }
+    Some(previous.unwrap_or(now))
 }
 
 /// Returns the nodes of the `sides` that have a quorum, or of those that have none.

@@ -39,6 +39,7 @@ impl View {
         // Only a record about a node changes whether that node can vote.
         self.refresh_quorum(observed.as_slice());
         self.update_demand(record);
+        // The series are taken out, so that their update can read all other parts.
         let mut series = std::mem::take(&mut self.series);
         series.apply(self, record);
         self.series = series;
@@ -94,7 +95,9 @@ impl View {
                 proposer,
                 signers,
                 ..
-            } => (self.participation).on_block(&self.run, &self.nodes, *height, proposer, signers),
+            } => self
+                .participation
+                .on_block(&self.run, &self.nodes, *height, proposer, signers),
             Record::Load { id, .. }
             | Record::LoadBlock { id, .. }
             | Record::LoadTxResult { id, .. }
@@ -113,7 +116,9 @@ impl View {
                 state,
             } => self.on_upgrade(id, node, (from, to), *rollback, state),
             Record::Membership { id, node, power, state } => {
-                if let (Some(node_id), MembershipState::InForce { height }) = (self.nodes.id_of(node), state) {
+                if let MembershipState::InForce { height } = state
+                    && let Some(node_id) = self.nodes.id_of(node)
+                {
                     let baseline = self.faults.current_halt_baseline(&self.run, &self.chain);
                     self.memberships
                         .on_applied(&self.run, id, node_id, *power, *height, baseline);
@@ -212,32 +217,38 @@ impl View {
     /// Uses a status poll of `node` to track whether the node has caught up. A node must catch up after a late start,
     /// after a fault is reverted, and after the last step.
     fn track_recovery(&mut self, node: NodeId, sample: &Sample) {
-        let &Sample { height, sent, .. } = sample;
-        let is_near = self.chain.quorum_height().saturating_sub(height) <= self.run.plan().invariants.max_lag;
-        let is_at_idle_tip = self.recovery().may_idle() && self.branches.is_at_tip(&self.nodes, node);
-        let has_passed = |mark: u64| is_at_idle_tip || height > mark && is_near;
-        if self.chain.has_joined(&self.run, height) {
+        if self.chain.has_joined(&self.run, sample.height) {
             self.nodes.end_joining(node);
         }
-        self.settle.count_poll(&self.run, node, sent, has_passed);
+        let progress = PollProgress {
+            height: sample.height,
+            is_near: self.chain.quorum_height().saturating_sub(sample.height) <= self.run.plan().invariants.max_lag,
+            is_at_idle_tip: self.recovery().may_idle() && self.branches.is_at_tip(&self.nodes, node),
+        };
+        self.settle
+            .count_poll(&self.run, node, sample.sent, |mark| progress.has_passed(mark));
         for fault in self.faults.ids_where(|tracked| tracked.awaited_catch_up().is_some()) {
-            let Some(catch_up) = self.faults[fault]
-                .catch_up()
-                .filter(|catch_up| sent >= catch_up.since())
-            else {
+            let Some(catch_up) = self.faults[fault].catch_up() else {
                 continue;
             };
+            // A poll from before the revert says nothing about the recovery.
+            if sample.sent < catch_up.since() {
+                continue;
+            }
             let mark = catch_up.mark();
             // Votes from before the revert can still finalize older blocks.
             let finalizes = !self.quorum.liveness().recovery_needs_finality || sample.finalized > Some(mark);
-            self.faults.count_poll(fault, node, finalizes && has_passed(mark));
+            self.faults
+                .count_poll(fault, node, finalizes && progress.has_passed(mark));
+            // While other faults hold all of its nodes down, the recovery from this fault is not proven.
             if self.recovery().unrecovered_nodes(fault).is_empty() && !self.recovery().must_recover(fault).is_empty() {
-                self.faults.mark_recovered(fault, sent);
+                self.faults.mark_recovered(fault, sample.sent);
             }
         }
     }
 
     fn on_rpc_failure(&mut self, node: NodeId, sent: Ms, cause: RpcFailure, detail: &str) {
+        // The time in which a node cannot join does not count against it.
         if self.calculator().awaits_quorum(node) {
             self.nodes.begin_joining(&self.run, node);
         }
@@ -246,7 +257,7 @@ impl View {
             return;
         }
         self.nodes
-            .on_rpc_failure(&self.run, node, sent, (cause, detail), is_expected);
+            .on_rpc_failure(&self.run, node, sent, cause, detail, is_expected);
         if let Some(outage) = find_excess_outage(&self.run, &self.nodes, &self.faults) {
             // The chain is not to blame if it loses its quorum now.
             self.faults.lift_max_unavailable(outage.step);
@@ -354,10 +365,8 @@ impl View {
             }
             UpgradeState::Gated { .. } => {
                 for batch in self.faults.batches_of(&self.run, step, node_id, rollback) {
-                    if self
-                        .upgrades
-                        .have_passed_gate(step, self.faults[batch].targets(), rollback)
-                    {
+                    let targets = self.faults[batch].targets();
+                    if self.upgrades.have_passed_gate(step, targets, rollback) {
                         self.faults.mark_gated(&self.run, batch);
                     }
                 }
@@ -371,12 +380,15 @@ impl View {
     /// reported as a crash or a stall. A node may reach the halt height before the `upgrade` step starts.
     pub(super) fn attribute_configured_halt(&mut self, node: NodeId) {
         let name = self.nodes[node].name();
-        let upgrades = self.run.plan().upgrades().map(|(_, upgrade)| upgrade);
-        let halts_at = |height| self.upgrade_halts().check_configured_halt(name, height) == HaltStatus::Halted;
-        let halting = upgrades.filter(|upgrade| upgrade.halt.is_some_and(halts_at));
-        let batches = halting.flat_map(|upgrade| &upgrade.batches);
-        let batches = batches.filter(|batch| batch.nodes().contains(name));
-        let ids: Vec<String> = batches.map(|batch| batch.forward.id.clone()).collect();
+        let mut ids = Vec::new();
+        for (_, upgrade) in self.run.plan().upgrades() {
+            if let Some(height) = upgrade.halt
+                && self.upgrade_halts().check_configured_halt(name, height) == HaltStatus::Halted
+            {
+                let batches = upgrade.batches.iter().filter(|batch| batch.nodes().contains(name));
+                ids.extend(batches.map(|batch| batch.forward.id.clone()));
+            }
+        }
         self.faults.mark_started(&self.run, &ids);
     }
 
@@ -397,8 +409,10 @@ impl View {
 
     /// Ends the time to catch up of the nodes whose deadline has passed, and returns them.
     fn expire_joining(&mut self) -> Vec<NodeId> {
-        let is_late = |node: &NodeId| self.nodes[*node].join_by().is_some_and(|by| self.run.now() > by);
-        let late: Vec<NodeId> = self.quorum.liveness().absent.iter().copied().filter(is_late).collect();
+        let absent = self.quorum.liveness().absent.iter().copied();
+        let late: Vec<NodeId> = absent
+            .filter(|node| self.nodes[*node].join_by().is_some_and(|by| self.run.now() > by))
+            .collect();
         for &node in &late {
             self.nodes.end_joining(node);
         }

@@ -48,46 +48,45 @@ impl RecoveryStatus<'_> {
     /// Nodes that another fault holds down or disconnects are excluded.
     pub(super) fn must_recover(&self, fault: FaultId) -> Vec<NodeId> {
         let tracked = &self.faults[fault];
-        // A batch still waits for nodes that are only slowed down.
-        let batch = tracked.impact().upgrades();
-        let takes_out = |impact: &Impact| impact.cuts_links() || impact.explains_exit() || impact.pauses();
-        // While the chain is live, a partition holds down only the nodes that it disconnects.
-        let depends_on_side =
-            |impact: &Impact| impact.partitions() && !batch && self.quorum.liveness().live_since.is_some();
-        let is_held_down = |node: &NodeId| {
-            // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
-            // fault that only slows nodes down.
-            let counts = |tracked: &FaultTrack| {
-                tracked.failed().is_none()
-                    && !tracked.impact().only_degrades()
-                    && !depends_on_side(tracked.impact())
-                    && (!batch || takes_out(tracked.impact()))
-            };
-            let holds = |tracked: &FaultTrack| tracked.is_declared() && counts(tracked) && tracked.applies_to(*node);
-            let by = |other: &FaultTrack| other.id() != fault && holds(other);
-            let is_halt_baseline_off =
-                tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(node);
-            // A fault on a seed node ends only when that node has recovered.
-            let is_awaited = !tracked.impact().partitions() && self.is_seed(*node);
-            is_halt_baseline_off && !is_awaited || self.faults.iter().any(by)
-        };
-        if tracked.impact().partitions() {
-            return self
-                .nodes
-                .ids_where(|node_id| self.nodes[node_id].started() && !is_held_down(&node_id));
-        }
-        let affected = tracked.targets().iter().chain(tracked.dependents());
-        let awaited: Vec<NodeId> = affected
-            .copied()
-            .filter(|node_id| !self.nodes[*node_id].is_started_by_fault())
-            .collect();
+        let mut nodes: Vec<NodeId> = tracked.targets().iter().chain(tracked.dependents()).copied().collect();
         // A fault's own node need not recover, so a fault on such nodes alone ends with the progress of the others.
-        match awaited.is_empty() && !tracked.targets().is_empty() {
-            true => self
-                .nodes
-                .ids_where(|node_id| self.nodes[node_id].started() && !is_held_down(&node_id)),
-            false => awaited.into_iter().filter(|node_id| !is_held_down(node_id)).collect(),
+        nodes.retain(|node| !self.nodes[*node].is_started_by_fault());
+        let has_only_fault_nodes = nodes.is_empty() && !tracked.targets().is_empty();
+        if tracked.impact().partitions() || has_only_fault_nodes {
+            nodes = self.nodes.ids_where(|node| self.nodes[node].started());
         }
+        nodes.retain(|node| self.can_recover(tracked, *node));
+        nodes
+    }
+
+    /// Whether nothing but the fault `tracked` itself keeps `node` from recovering.
+    fn can_recover(&self, tracked: &FaultTrack, node: NodeId) -> bool {
+        // After the revert, only other faults can disconnect the node.
+        let is_disconnected =
+            tracked.revert_verified().is_some() && self.quorum.liveness().disconnected.contains(&node);
+        // A seed node always counts as disconnected, but a fault on it ends only when it has recovered.
+        let is_awaited_seed = self.nodes[node].is_seed() && !tracked.impact().partitions();
+        if is_disconnected && !is_awaited_seed {
+            return false;
+        }
+        let mut others = self.faults.iter().filter(|other| other.id() != tracked.id());
+        !others.any(|other| other.is_declared() && other.applies_to(node) && self.prevents_recovery(other, tracked))
+    }
+
+    /// Whether the active fault `other` keeps its targets from recovering from the fault `tracked`.
+    fn prevents_recovery(&self, other: &FaultTrack, tracked: &FaultTrack) -> bool {
+        let impact = other.impact();
+        // A failed batch holds no node down: its nodes are rolling back or are left as they are. Neither does a
+        // fault that only slows nodes down.
+        if other.failed().is_some() || impact.only_degrades() {
+            return false;
+        }
+        // An upgrade batch waits for every node that runs and is connected.
+        if tracked.impact().upgrades() {
+            return impact.cuts_links() || impact.explains_exit() || impact.pauses();
+        }
+        // While the chain is live, a partition holds down only the nodes that it disconnects.
+        !impact.partitions() || self.quorum.liveness().live_since.is_none()
     }
 
     /// Returns the nodes that have not recovered from a fault yet.
@@ -110,16 +109,16 @@ impl RecoveryStatus<'_> {
     pub(crate) fn describe_unreadiness(&self, node: NodeId) -> Option<String> {
         let track = &self.nodes[node];
         // A seed node closes its connections, and need not leave the block sync.
-        let problem = if self.is_seed(node) || !track.is_responding() {
+        if track.is_seed() || !track.is_responding() {
             return None;
-        } else if track.polls().last()?.catching_up {
-            "reports that it is syncing"
-        } else if self.has_lost_peers(node) {
-            "has no peers"
-        } else {
-            return None;
-        };
-        Some(format!("{} {problem}", track.name()))
+        }
+        if track.polls().last()?.catching_up {
+            return Some(format!("{} reports that it is syncing", track.name()));
+        }
+        if self.has_lost_peers(node) {
+            return Some(format!("{} has no peers", track.name()));
+        }
+        None
     }
 
     /// Whether `node` had peers, and reports none although it can reach one. A count that has always been zero may
@@ -129,21 +128,8 @@ impl RecoveryStatus<'_> {
         if answers.peers() != Some(0) || answers.max_peers() == Some(0) || self.is_under_fault(node) {
             return false;
         }
-        for &(from, to) in &self.run.plan().network.links {
-            let peer = NodeId::from_index(if from == node.index() { to } else { from });
-            if [from, to].contains(&node.index())
-                && self.nodes[peer].is_responding()
-                && !self.is_seed(peer)
-                && !self.is_under_fault(peer)
-            {
-                return true;
-            }
-        }
-        false
-    }
-
-    fn is_seed(&self, node: NodeId) -> bool {
-        self.run.plan().network.discovery.seed_nodes().contains(&node.index())
+        peers_of(&self.run.plan().network.links, node)
+            .any(|peer| self.nodes[peer].is_responding() && !self.nodes[peer].is_seed() && !self.is_under_fault(peer))
     }
 
     /// Whether a fault other than an upgrade is active on `node`.
@@ -160,8 +146,14 @@ impl RecoveryStatus<'_> {
     /// Describes why `node` is not known to share the first block above `mark` with the other nodes or, if there is
     /// no such block, its tip. `None` if it does, or if a fault still separates the nodes.
     fn describe_divergence(&self, node: NodeId, mark: u64) -> Option<String> {
-        let separates = |tracked: &FaultTrack| tracked.is_declared() && tracked.impact().cuts_links();
-        if !self.run.plan().network.records_branches() || self.faults.iter().any(separates) {
+        if !self.run.plan().network.records_branches() {
+            return None;
+        }
+        if self
+            .faults
+            .iter()
+            .any(|tracked| tracked.is_declared() && tracked.impact().cuts_links())
+        {
             return None;
         }
         let name = self.nodes[node].name();
@@ -173,35 +165,42 @@ impl RecoveryStatus<'_> {
             ));
         }
         let needed = self.nodes[node].height()?.min(limit);
-        (self.branches.tip(node) < needed).then(|| format!("{name} has not returned its block {needed}"))
+        if self.branches.tip(node) < needed {
+            return Some(format!("{name} has not returned its block {needed}"));
+        }
+        None
     }
 
-    /// Describes why the records cannot show whether `node_id` would join the winning branch, if they cannot.
-    pub(crate) fn explain_undecided_branch(&self, node_id: NodeId) -> Option<String> {
-        if self.has_unread_branch(node_id) {
-            return Some(format!(
-                "trialnet could not read the latest blocks of {}",
-                self.nodes[node_id].name()
-            ));
+    /// Describes why the records cannot show whether `node` would join the winning branch, if they cannot.
+    pub(crate) fn explain_undecided_branch(&self, node: NodeId) -> Option<String> {
+        let track = &self.nodes[node];
+        if self.has_unread_branch(node) {
+            return Some(format!("trialnet could not read the latest blocks of {}", track.name()));
         }
-        self.branches.find_rival(self.nodes, node_id, u64::MAX)?;
+        let has_rival = self.branches.find_rival(self.nodes, node, u64::MAX).is_some();
+        if !has_rival || !self.may_idle() || !track.is_responding() {
+            return None;
+        }
         // A node keeps the branch that it saw first until another one is longer.
-        let is_as_long = |node: &NodeTrack| !node.is_responding() || node.height() == self.nodes[node_id].height();
-        (self.may_idle() && self.nodes[node_id].is_responding() && self.nodes.chain_nodes().iter().all(is_as_long))
-            .then(|| "the branches are equally long; add a `mine` step, so that one of them wins".to_owned())
+        let mut responding = self.nodes.chain_nodes().iter().filter(|other| other.is_responding());
+        if responding.any(|other| other.height() != track.height()) {
+            return None;
+        }
+        Some("the branches are equally long; add a `mine` step, so that one of them wins".to_owned())
     }
 
     /// Whether `node` keeps up with the chain's height, but has not returned the blocks that show its branch.
     fn has_unread_branch(&self, node: NodeId) -> bool {
+        if !self.run.plan().network.records_branches() || !self.nodes[node].is_responding() {
+            return false;
+        }
+        let Some(height) = self.nodes[node].height() else {
+            return false;
+        };
         // While blocks are mined, a poll of the height is ahead of the requests for blocks.
         let slack = if self.may_idle() { 0 } else { 2 };
-        let is_unread = |height: u64| {
-            self.branches.tip(node).saturating_add(slack) < height
-                && height.saturating_add(slack) >= self.chain.quorum_height()
-        };
-        self.run.plan().network.records_branches()
-            && self.nodes[node].is_responding()
-            && self.nodes[node].height().is_some_and(is_unread)
+        let keeps_up = height.saturating_add(slack) >= self.chain.quorum_height();
+        keeps_up && self.branches.tip(node).saturating_add(slack) < height
     }
 
     /// Whether `node` is a validator that must still sign a block above `height` to count as recovered. The votes of
@@ -213,11 +212,16 @@ impl RecoveryStatus<'_> {
 
     /// If `node` has caught up after a fault but has not signed since, returns the height above which it must sign.
     pub(crate) fn awaited_signature(&self, node: NodeId) -> Option<u64> {
-        self.faults.iter().find_map(|tracked| {
-            let catch_up = tracked.awaited_catch_up()?;
-            let is_silent = catch_up.has_caught_up(node) && self.lacks_signature(node, catch_up.mark());
-            (is_silent && self.unrecovered_nodes(tracked.id()).contains(&node)).then_some(catch_up.mark())
-        })
+        for tracked in self.faults.iter() {
+            if let Some(catch_up) = tracked.awaited_catch_up()
+                && catch_up.has_caught_up(node)
+                && self.lacks_signature(node, catch_up.mark())
+                && self.unrecovered_nodes(tracked.id()).contains(&node)
+            {
+                return Some(catch_up.mark());
+            }
+        }
+        None
     }
 
     /// Returns a message suffix about what the recovery from `fault` needs besides the height: the branch, the end of
@@ -249,81 +253,104 @@ impl RecoveryStatus<'_> {
     /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
     /// height has reached `goal`.
     pub(crate) fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
-        let Some(fault) = self.faults.id_of(id) else {
+        let Some(batch) = self.faults.find(id) else {
             return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
         };
-        let tracked = &self.faults[fault];
-        if let Some(node) = self.faults.find_exited(self.nodes, tracked.targets()) {
+        if let Some(node) = self.faults.find_exited(self.nodes, batch.targets()) {
             return GateStatus::Exited(node);
         }
-        let q = self.chain.quorum_height();
-        let lagging = if tracked.recovered().is_some() {
-            // A node that caught up once may have stalled since.
-            tracked
-                .targets()
-                .iter()
-                .copied()
-                .find(|node_id| !self.follows_quorum(*node_id))
-        } else {
-            let returning = self.unrecovered_nodes(fault);
-            returning.first().or(tracked.targets().first()).copied()
-        };
-        match lagging {
-            None if q >= goal => GateStatus::Passed(q),
-            lagging => {
-                let name = lagging.map(|node_id| self.nodes[node_id].name().clone());
-                let heights = self.nodes.describe_heights();
-                let finality = self.describe_awaited_votes(fault);
-                GateStatus::Waiting(name, format!("quorum height is {q}; {heights}{finality}"))
-            }
+        let height = self.chain.quorum_height();
+        let lagging = self.find_lagging(batch);
+        if lagging.is_none() && height >= goal {
+            return GateStatus::Passed(height);
         }
+        let name = lagging.map(|node| self.nodes[node].name().clone());
+        let heights = self.nodes.describe_heights();
+        let votes = self.describe_awaited_votes(batch.id());
+        GateStatus::Waiting(name, format!("quorum height is {height}; {heights}{votes}"))
     }
 
-    /// Whether `node_id` responds, and is at most `max_lag` blocks behind the quorum.
-    pub(crate) fn follows_quorum(&self, node_id: NodeId) -> bool {
-        let (node, quorum) = (&self.nodes[node_id], self.chain.quorum_height());
-        let is_near = |height| self.chain.blocks_behind(self.run, quorum, height) <= self.run.plan().invariants.max_lag;
-        node.polls().rpc_failure().is_none() && node.height().is_some_and(is_near)
+    /// Returns a node that keeps `batch` from passing its health check.
+    fn find_lagging(&self, batch: &FaultTrack) -> Option<NodeId> {
+        if batch.recovered().is_some() {
+            // A node that caught up once may have stalled since.
+            return batch.targets().iter().copied().find(|node| !self.follows_quorum(*node));
+        }
+        // The batch must wait even if other faults hold all of its nodes down.
+        let unrecovered = self.unrecovered_nodes(batch.id());
+        unrecovered.first().or(batch.targets().first()).copied()
+    }
+
+    /// Whether `node` responds, and is at most `max_lag` blocks behind the quorum.
+    pub(crate) fn follows_quorum(&self, node: NodeId) -> bool {
+        let track = &self.nodes[node];
+        let Some(height) = track.height() else {
+            return false;
+        };
+        let lag = self.chain.blocks_behind(self.run, self.chain.quorum_height(), height);
+        track.polls().rpc_failure().is_none() && lag <= self.run.plan().invariants.max_lag
     }
 
     /// Whether the network has recovered after the last step, and the blocks of the steps are final.
     pub(crate) fn is_settled(&self) -> bool {
-        let is_reverting = |tracked: &FaultTrack| tracked.is_declared() && !tracked.outlasts_run();
-        let is_over = |state: &Settling| matches!(state, Settling::Exempt | Settling::Done);
-        !self.faults.iter().any(is_reverting) && self.settling().is_some_and(|nodes| nodes.values().all(is_over))
+        let awaits_revert = self
+            .faults
+            .iter()
+            .any(|tracked| tracked.is_declared() && !tracked.outlasts_run());
+        if awaits_revert {
+            return false;
+        }
+        let Some(nodes) = self.settling() else {
+            return false;
+        };
+        nodes
+            .values()
+            .all(|state| matches!(state, Settling::Exempt | Settling::Done))
     }
 
     /// Returns the progress of each node; `None` before the last step has ended.
     pub(crate) fn settling(&self) -> Option<BTreeMap<NodeId, Settling>> {
-        let (catch_up, goal) = (self.settle.catch_up()?, self.settle.goal()?);
-        let mark = catch_up.mark();
+        let catch_up = self.settle.catch_up()?;
+        let goal = self.settle.goal()?;
         let remaining = self.faults.ids_where(FaultTrack::outlasts_run);
         let (required, without_quorum) = self.calculator.analyze_without(&remaining, &self.nodes.not_started());
-        let progress = |node: &NodeTrack| {
-            let node_id = node.id();
-            let is_held_down = remaining.iter().any(|fault| self.faults[*fault].applies_to(node_id));
-            let is_up = node.started()
-                && !node.has_infra_error()
-                && !self.nodes.has_crashed(self.run, node_id)
-                && !is_held_down;
-            if required != ExpectedLiveness::MustProgress || !is_up || without_quorum.contains(&node_id) {
-                Settling::Exempt
-            } else if self.describe_divergence(node_id, mark).is_some() {
-                Settling::Converging(mark)
-            } else if !catch_up.has_caught_up(node_id) {
-                Settling::CatchingUp(mark)
-            } else if let Some(height) = self.awaited_signature(node_id) {
-                Settling::Signing(height)
-            } else if self.chain.final_height_of(self.nodes, node_id) < goal && !self.may_idle() {
-                Settling::Finalizing(goal)
-            } else if self.describe_unreadiness(node_id).is_some() {
-                Settling::Rejoining
+        let mut states = BTreeMap::new();
+        for node in self.nodes.chain_nodes().iter().map(NodeTrack::id) {
+            let has_quorum = required == ExpectedLiveness::MustProgress && !without_quorum.contains(&node);
+            let state = if has_quorum && self.must_run(node, &remaining) {
+                self.settling_of(node, catch_up, goal)
             } else {
-                Settling::Done
-            }
-        };
-        let nodes = self.nodes.chain_nodes().iter();
-        Some(nodes.map(|node| (node.id(), progress(node))).collect())
+                Settling::Exempt
+            };
+            states.insert(node, state);
+        }
+        Some(states)
+    }
+
+    /// Whether `node` must run at the end, although the faults `remaining` are never reverted. A node whose failure
+    /// has a finding already need not.
+    fn must_run(&self, node: NodeId, remaining: &[FaultId]) -> bool {
+        let is_held_down = remaining.iter().any(|fault| self.faults[*fault].applies_to(node));
+        let has_failed = self.nodes[node].has_infra_error() || self.nodes.has_crashed(self.run, node);
+        self.nodes[node].started() && !is_held_down && !has_failed
+    }
+
+    /// Returns the first requirement of the final recovery that `node` does not meet.
+    fn settling_of(&self, node: NodeId, catch_up: &CatchUp, goal: u64) -> Settling {
+        let mark = catch_up.mark();
+        if self.describe_divergence(node, mark).is_some() {
+            Settling::Converging(mark)
+        } else if !catch_up.has_caught_up(node) {
+            Settling::CatchingUp(mark)
+        } else if let Some(height) = self.awaited_signature(node) {
+            Settling::Signing(height)
+        } else if self.chain.final_height_of(self.nodes, node) < goal && !self.may_idle() {
+            Settling::Finalizing(goal)
+        } else if self.describe_unreadiness(node).is_some() {
+            Settling::Rejoining
+        } else {
+            Settling::Done
+        }
     }
 
     /// Describes what the final recovery still needs from `node_id`; `None` if it needs nothing.

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use trialnet_model::codes::InfraCode;
-use trialnet_model::plan::membership::Membership;
 use trialnet_model::record::{Phase, Record};
-use trialnet_model::{Action, Capability, Expect, Invariant, Ms, Plan, Step};
+use trialnet_model::{Action, Capability, Expect, Invariant, Ms, Plan};
 
 /// The plan, when each phase of the run began, and the conditions that affect the whole run.
 #[derive(Clone, Debug, Default)]
@@ -135,8 +134,8 @@ impl Run {
     /// Whether an infrastructure error with this code is expected now.
     pub(crate) fn tolerates(&self, code: InfraCode) -> bool {
         // The teardown removes the node agents and the pods at the same time, and ends the leases.
-        self.accepts_deletion(code)
-            || matches!(code, InfraCode::DiskLost | InfraCode::LeaseLost) && self.closed.is_some()
+        let is_from_teardown = self.closed.is_some() && matches!(code, InfraCode::DiskLost | InfraCode::LeaseLost);
+        is_from_teardown || self.accepts_deletion(code)
     }
 
     /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.
@@ -159,8 +158,8 @@ impl Run {
     /// Converts `at` to milliseconds after the network became ready; negative for earlier times. If the network has not
     /// become ready, the time of the last record is used as zero.
     pub(crate) fn since_ready(&self, at: Ms) -> i64 {
-        let signed = |ms: Ms| i64::try_from(ms.0).unwrap_or(i64::MAX);
-        signed(at) - signed(self.ready.unwrap_or(self.now))
+        let [at, ready] = [at, self.ready.unwrap_or(self.now)].map(|time| i64::try_from(time.0).unwrap_or(i64::MAX));
+        at - ready
     }
 
     pub(crate) fn expectation(&self, step: usize) -> Option<&Expect> {
@@ -175,8 +174,13 @@ impl Run {
     }
 
     pub(super) fn membership_step(&self, id: &str) -> Option<usize> {
-        let has_id = |(_, membership): &(&Step, &Membership)| membership.id == id;
-        self.plan.memberships().find(has_id).map(|(step, _)| step.index)
+        let (step, _) = self.plan.memberships().find(|(_, membership)| membership.id == id)?;
+        Some(step.index)
+    }
+
+    pub(super) fn load_step(&self, id: &str) -> Option<usize> {
+        let mut steps = self.plan.steps.iter();
+        steps.position(|step| matches!(&step.action, Action::Load(load) if load.id == id))
     }
 
     pub(crate) fn upgrade_step(&self, id: &str) -> Option<usize> {

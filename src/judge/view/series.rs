@@ -12,7 +12,7 @@ use trialnet_model::record::{Phase, Record};
 use trialnet_model::series::{BuiltinSeries, Series, SeriesReport, Statistic, Statistics, round_to_digits};
 use trialnet_model::{Action, Ms, NodeName, Step};
 
-use self::block_times::BlockTimes;
+use self::block_times::{BlockTimes, Intervals};
 use crate::view::View;
 use crate::view::nodes::NodeId;
 use crate::view::participation::key_holders;
@@ -103,50 +103,51 @@ impl SeriesTracks {
 
     /// Adds the wait for a block that never came, if no block has taken longer.
     fn add_final_stall(&mut self, view: &View) {
-        let (kind, owner) = (SeriesKind::Builtin(BuiltinSeries::BlockTime), Owner::Network);
-        let longest = self
-            .statistics
-            .get(&SeriesId { kind, owner })
-            .and_then(|known| known.get(Statistic::Max));
+        let series = SeriesId {
+            kind: SeriesKind::Builtin(BuiltinSeries::BlockTime),
+            owner: Owner::Network,
+        };
+        let longest = self.statistics.get(&series).and_then(|known| known.get(Statistic::Max));
         let stall = seconds(self.block_times.longest_unfinished(view, Ms(0)));
         if stall > longest.unwrap_or(seconds(view.run.plan().network.block_time)) {
-            self.push(BuiltinSeries::BlockTime, owner, view.run.now(), stall, 1);
+            self.push(BuiltinSeries::BlockTime, Owner::Network, view.run.now(), stall, 1);
         }
     }
 
-    /// Forgets the network's start, except for each node's latest values, which may not be recorded again.
+    /// Forgets the network's start, except for each node's latest peer count, which may not be recorded again.
     fn restart_statistics(&mut self, now: Ms) {
-        self.statistics.retain(|series, statistics| {
-            let last = std::mem::take(statistics).get(Statistic::Last);
-            last.into_iter().for_each(|last| statistics.add(now, last, 1));
-            series.kind == SeriesKind::Builtin(BuiltinSeries::Peers)
-        });
+        self.statistics
+            .retain(|series, _| series.kind == SeriesKind::Builtin(BuiltinSeries::Peers));
+        for statistics in self.statistics.values_mut() {
+            if let Some(last) = std::mem::take(statistics).get(Statistic::Last) {
+                statistics.add(now, last, 1);
+            }
+        }
     }
 
     fn add_points(&mut self, view: &View, record: &Record) {
         let now = view.run.now();
-        for (at, interval, blocks) in self.block_times.apply(view, record) {
-            self.push(BuiltinSeries::BlockTime, Owner::Network, at, seconds(interval), blocks);
+        for Intervals { end, length, count } in self.block_times.apply(view, record) {
+            self.push(BuiltinSeries::BlockTime, Owner::Network, end, seconds(length), count);
         }
         if let Some((node, sample)) = view.new_sample() {
             self.push_count(BuiltinSeries::Height, node, sample.sent, sample.height);
             self.push_count(BuiltinSeries::Lag, node, sample.sent, view.chain.lag(&view.run, sample));
         }
-        let id_of = |name: &NodeName| view.nodes.id_of(name);
         match record {
-            Record::Peers { node, sent, count, .. } if let Some(node) = id_of(node) => {
+            Record::Peers { node, sent, count, .. } if let Some(node) = view.nodes.id_of(node) => {
                 self.push_count(BuiltinSeries::Peers, node, *sent, *count);
             }
-            Record::Round { node, sent, round } if let Some(node) = id_of(node) => {
+            Record::Round { node, sent, round } if let Some(node) = view.nodes.id_of(node) => {
                 self.push_count(BuiltinSeries::Round, node, *sent, *round);
             }
-            Record::RpcFailure { node, sent, .. } if let Some(node) = id_of(node) => {
+            Record::RpcFailure { node, sent, .. } if let Some(node) = view.nodes.id_of(node) => {
                 for series in [BuiltinSeries::Height, BuiltinSeries::Lag, BuiltinSeries::Round] {
                     self.push_optional(SeriesKind::Builtin(series), node, *sent, None);
                 }
             }
             Record::Usage { series, took, values } => self.add_usage(view, *series, now.since(*took), values),
-            Record::Metrics { node, values } if let Some(node) = id_of(node) => {
+            Record::Metrics { node, values } if let Some(node) = view.nodes.id_of(node) => {
                 for (index, value) in values.iter().enumerate() {
                     self.push_optional(SeriesKind::Metric(index), node, now, *value);
                 }
@@ -157,13 +158,14 @@ impl SeriesTracks {
                 round,
                 signers,
             } => {
-                let round = round.filter(|_| *height > view.run.ready_height());
                 self.add_participation(view);
                 // A poll once per second would miss a short round.
-                for node in key_holders(&view.nodes, signers).chain(key_holders(&view.nodes, proposer.as_slice())) {
-                    round
-                        .iter()
-                        .for_each(|round| self.push_count(BuiltinSeries::Round, node, now, *round));
+                if let Some(round) = round
+                    && *height > view.run.ready_height()
+                {
+                    for node in key_holders(&view.nodes, signers).chain(key_holders(&view.nodes, proposer.as_slice())) {
+                        self.push_count(BuiltinSeries::Round, node, now, *round);
+                    }
                 }
             }
             Record::LoadBlock { id, age, latencies, .. } => self.add_load_block(view, id, now.since(*age), latencies),
@@ -183,10 +185,8 @@ impl SeriesTracks {
         for series in [BuiltinSeries::Proposed, BuiltinSeries::Signed] {
             for node in view.nodes.ids_where(|_| true) {
                 let is_validator = view.chain.power(&view.nodes, node) > 0;
-                if let Some(count) = view
-                    .participation
-                    .count(series, node)
-                    .filter(|count| is_validator || *count > 0)
+                if let Some(count) = view.participation.count(series, node)
+                    && (is_validator || count > 0)
                 {
                     self.push_count(series, node, view.run.now(), count);
                 }
@@ -195,8 +195,7 @@ impl SeriesTracks {
     }
 
     fn add_load_block(&mut self, view: &View, id: &str, at: Ms, latencies: &Latencies) {
-        let is_load = |step: &Step| matches!(&step.action, Action::Load(load) if load.id == id);
-        let Some(step) = view.run.plan().steps.iter().position(is_load) else {
+        let Some(step) = view.run.load_step(id) else {
             return;
         };
         let previous = view.steps[step].load().previous_block_time();
@@ -251,52 +250,55 @@ impl View {
             SeriesKind::Builtin(series) => Series::Builtin(series),
             SeriesKind::Metric(index) => Series::Metric((*plan.metrics().get(index)?).clone()),
         };
-        let (node, load) = match id.owner {
-            Owner::Node(node) => (Some(self.nodes[node].name().clone()), None),
-            Owner::Load(step) if let Action::Load(load) = &plan.steps[step].action => (None, Some(load.id.clone())),
-            Owner::Load(_) | Owner::Network => (None, None),
-        };
-        let compute = |statistic: &Statistic| {
-            let value = self.series.statistics.get(&id)?.get(*statistic)?;
-            let is_whole = value.fract() == 0.0 && value.abs() < 1e15;
-            Some((
-                *statistic,
-                if is_whole {
-                    value
-                } else {
-                    round_to_digits(value, REPORTED_DIGITS)
-                },
-            ))
-        };
-        Some(SeriesReport {
+        let mut report = SeriesReport {
             name: series.to_string(),
             unit: series.unit(),
-            node,
-            load,
-            statistics: series.reported_statistics().iter().filter_map(compute).collect(),
-        })
+            node: None,
+            load: self.load_of(id).map(|load| load.id.clone()),
+            statistics: BTreeMap::new(),
+        };
+        if let Owner::Node(node) = id.owner {
+            report.node = Some(self.nodes[node].name().clone());
+        }
+        if let Some(statistics) = self.series.statistics.get(&id) {
+            for &statistic in series.reported_statistics() {
+                if let Some(value) = statistics.get(statistic) {
+                    report.statistics.insert(statistic, round_for_report(value));
+                }
+            }
+        }
+        Some(report)
+    }
+
+    /// Returns the load that a series belongs to, if any.
+    fn load_of(&self, id: SeriesId) -> Option<&Load> {
+        match id.owner {
+            Owner::Load(step) if let Action::Load(load) = &self.run.plan().steps[step].action => Some(load),
+            _ => None,
+        }
     }
 
     /// Returns the statistics of all series. `periods` are those of the loads, which account for unread blocks and
     /// failed transactions, and for the time after a load's last block.
     pub(crate) fn series_reports(&self, periods: &[LoadPeriod]) -> Vec<SeriesReport> {
-        let report = |id: &SeriesId| {
-            // The rate of a ramp changes, so only its stages have meaningful statistics.
-            if let Owner::Load(step) = id.owner
-                && matches!(&self.run.plan().steps[step].action, Action::Load(load) if !load.ramp.is_empty())
-            {
-                return None;
-            }
-            let mut report = self.describe_series(*id)?;
-            if id.kind == SeriesKind::Builtin(BuiltinSeries::Throughput) {
-                let total = periods
-                    .iter()
-                    .find(|period| Some(&period.load) == report.load.as_ref())?;
-                report.statistics = [(Statistic::Mean, total.committed?)].into();
-            }
-            Some(report)
-        };
-        self.series.statistics.keys().filter_map(report).collect()
+        let ids = self.series.statistics.keys();
+        ids.filter_map(|id| self.series_report(*id, periods)).collect()
+    }
+
+    fn series_report(&self, id: SeriesId, periods: &[LoadPeriod]) -> Option<SeriesReport> {
+        // The rate of a ramp changes, so only its stages have meaningful statistics.
+        if self.load_of(id).is_some_and(|load| !load.ramp.is_empty()) {
+            return None;
+        }
+        let mut report = self.describe_series(id)?;
+        if id.kind == SeriesKind::Builtin(BuiltinSeries::Throughput) {
+            // A load's first period is its total.
+            let total = periods
+                .iter()
+                .find(|period| Some(&period.load) == report.load.as_ref())?;
+            report.statistics = [(Statistic::Mean, total.committed?)].into();
+        }
+        Some(report)
     }
 }
 

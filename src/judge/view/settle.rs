@@ -58,8 +58,13 @@ impl Settle {
 
     /// Counts a poll of `node`. `has_passed` says whether the node has caught up beyond a given height.
     pub(super) fn count_poll(&mut self, run: &Run, node: NodeId, sent: Ms, has_passed: impl Fn(u64) -> bool) {
-        if let Some(catch_up) = self.catch_up.as_mut().filter(|_| run.auditing().is_none()) {
-            catch_up.count_poll(node, sent >= catch_up.since() && has_passed(catch_up.mark()));
+        // The result of the recovery is fixed once the audit begins.
+        if run.auditing().is_some() {
+            return;
+        }
+        if let Some(catch_up) = &mut self.catch_up {
+            let is_caught_up = sent >= catch_up.since() && has_passed(catch_up.mark());
+            catch_up.count_poll(node, is_caught_up);
         }
     }
 }

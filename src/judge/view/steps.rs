@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, StepState};
-use trialnet_model::{Action, Condition, Expect, Finality, Ms, Plan, Step, Window};
+use trialnet_model::{Action, Condition, Finality, Ms, Plan, Step, Window};
 
 use crate::view::chain::Chain;
 use crate::view::load::LoadTrack;
@@ -116,37 +116,41 @@ impl Steps {
 
     /// Updates the transaction counts or the commit latencies of the `load` step with this `id`.
     pub(super) fn on_load(&mut self, run: &Run, id: &str, record: &Record) {
-        let has_id = |step: &Step| matches!(&step.action, Action::Load(load) if load.id == id);
-        if let Some(step) = run.plan().steps.iter().position(has_id) {
+        if let Some(step) = run.load_step(id) {
             self.tracks[step].load.apply(run.plan(), run.now(), record);
         }
     }
 
     /// Records the start of a step, from which its expectation is measured.
     fn on_started(&mut self, run: &Run, nodes: &Nodes, chain: &Chain, step: usize) {
-        let expect = run.expectation(step);
-        let is_never = expect.is_some_and(|expect| expect.window == Window::Never);
-        let is_remote_expect = |index: usize| {
-            run.plan().steps[index]
-                .remote()
-                .is_some_and(|step| step.keyword == "expect")
-        };
-        let mut actions = (0..step)
-            .rev()
-            .filter(|at| !is_never && !run.is_expect(*at) && !is_remote_expect(*at));
-        let logs_since = if run.plan().is_sent(step) {
-            // Sent steps run between those of the file, so the indices are not in chronological order.
-            actions.filter_map(|at| self.tracks[at].began).max()
-        } else {
-            actions.find_map(|at| self.tracks[at].began)
-        };
+        let logs_since = self.find_logs_since(run, step);
         let track = &mut self.tracks[step];
         track.began = Some(run.now());
         track.start_height = chain.quorum_height();
         track.logs_since = logs_since.unwrap_or_default();
         if run.is_expect(step) {
-            self.tracks[step].start_heights = nodes.iter().map(|node| node.polls().max_height()).collect();
+            track.start_heights = nodes.iter().map(|node| node.polls().max_height()).collect();
         }
+    }
+
+    /// Returns when the last step before `step` began that is not an expectation; `None` if all log lines count.
+    fn find_logs_since(&self, run: &Run, step: usize) -> Option<Ms> {
+        if run
+            .expectation(step)
+            .is_some_and(|expect| expect.window == Window::Never)
+        {
+            return None;
+        }
+        let actions = (0..step).filter(|index| {
+            let remote = run.plan().steps[*index].remote();
+            !run.is_expect(*index) && remote.is_none_or(|remote| remote.keyword != "expect")
+        });
+        let mut starts = actions.filter_map(|index| self.tracks[index].began);
+        if run.plan().is_sent(step) {
+            // Sent steps run between those of the file, so the indices are not in chronological order.
+            return starts.max();
+        }
+        starts.next_back()
     }
 
     /// Returns when a step began, or the current time if it has not begun.
@@ -157,7 +161,9 @@ impl Steps {
     /// Returns the actions of the steps that have begun and not ended.
     pub(crate) fn running_actions<'a>(&self, run: &'a Run) -> impl Iterator<Item = &'a Action> {
         let steps = run.plan().steps.iter().zip(&self.tracks);
-        steps.filter_map(|(step, track)| track.is_running().then_some(&step.action))
+        steps
+            .filter(|(_, track)| track.is_running())
+            .map(|(step, _)| &step.action)
     }
 
     /// Returns a step that expects Kubernetes to refuse an eviction (`expect_blocked`), but may have evicted `node`
@@ -191,12 +197,8 @@ impl Steps {
     /// began. For a stall, only the listed nodes count, because their side of a partition may be far behind.
     pub(crate) fn start_head(&self, run: &Run, nodes: &Nodes, step: usize) -> u64 {
         let heights = self.tracks[step].start_heights.iter().zip(nodes.iter());
-        let listed = match &run.plan().steps[step].action {
-            Action::Expect(Expect {
-                condition,
-                nodes: named,
-                ..
-            }) if *condition == Condition::Finality(Finality::Stalls) => named.as_ref(),
+        let listed = match run.expectation(step) {
+            Some(expect) if expect.condition == Condition::Finality(Finality::Stalls) => expect.nodes.as_ref(),
             _ => None,
         };
         let counted = heights.filter(|(_, node)| listed.is_none_or(|names| names.contains(node.name())));

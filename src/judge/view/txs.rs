@@ -113,13 +113,18 @@ impl Txs {
 
     /// Records that a fault has deleted the data of `node`, so that it may be unable to report earlier transactions.
     pub(super) fn mark_wiped(&mut self, node: NodeId) {
-        self.by_id.values_mut().for_each(|tx| tx.late_nodes.push(node));
+        for tx in self.by_id.values_mut() {
+            tx.late_nodes.push(node);
+        }
     }
 
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
     pub(crate) fn stale_tx(&self, nodes: &Nodes, id: &str, node: &str) -> Option<String> {
         let tx = self.by_id.get(id)?;
-        tx.stale.contains(&nodes.id_of(node)?).then(|| tx.hash.clone())
+        if !tx.stale.contains(&nodes.id_of(node)?) {
+            return None;
+        }
+        Some(tx.hash.clone())
     }
 
     /// Returns whether `node` has committed the transaction of the step `of`; `None` if its lookups fail.
@@ -128,15 +133,19 @@ impl Txs {
             return Some(ConditionState::Fails);
         };
         let first_result = tx.committed.values().next();
-        if tx.refused.is_some() || tx.committed.values().any(|result| Some(result) != first_result) {
+        let nodes_disagree = tx.committed.values().any(|result| Some(result) != first_result);
+        let has_failed = tx.committed.get(&node).is_some_and(|(_, code)| *code != 0);
+        if tx.refused.is_some() || nodes_disagree || has_failed {
             return Some(ConditionState::Impossible);
         }
-        match tx.committed.get(&node) {
-            Some((_, 1..)) => Some(ConditionState::Impossible),
-            _ if tx.lookup_errors.contains_key(&node) => None,
-            Some(_) if !tx.stale.contains(&node) => Some(ConditionState::Holds),
-            _ => Some(ConditionState::Fails),
+        if tx.lookup_errors.contains_key(&node) {
+            return None;
         }
+        // A node that has restarted must report the commit again.
+        if tx.committed.contains_key(&node) && !tx.stale.contains(&node) {
+            return Some(ConditionState::Holds);
+        }
+        Some(ConditionState::Fails)
     }
 
     pub(crate) fn describe(&self, nodes: &Nodes, of: &str, listed: &[NodeId]) -> String {

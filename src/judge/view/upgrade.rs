@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::record::UpgradeState;
 use trialnet_model::verdict::{MixedReport, MoveReport, UpgradeReport};
-use trialnet_model::{Ms, NodeName, Step};
+use trialnet_model::{Ms, NodeName};
 
 use crate::text::join_list;
 use crate::view::chain::Chain;
@@ -159,15 +159,16 @@ impl Upgrades {
     /// Notes the passed proposals whose height the chain has now reached. Returns the fault IDs of their upgrades,
     /// which account for the resulting halt.
     pub(super) fn take_reached_plans(&mut self, run: &Run, chain: &Chain) -> Vec<String> {
-        let mut halted = Vec::new();
-        for (id, height) in self
+        let reached = self
             .proposals
-            .extract_if(.., |(_, height)| *height <= chain.max_height())
-        {
+            .extract_if(.., |(_, height)| *height <= chain.max_height());
+        let mut halted = Vec::new();
+        for (id, height) in reached {
             self.reached.insert(id.clone(), height);
             let upgrades = run.plan().upgrades().filter(|(_, upgrade)| upgrade.id == id);
             let batches = upgrades.flat_map(|(_, upgrade)| &upgrade.batches);
             halted.extend(batches.map(|batch| batch.forward.id.clone()));
+            // A proposal without an upgrade is a fault of its own, with the step's ID.
             halted.push(id);
         }
         halted
@@ -185,24 +186,28 @@ impl Upgrades {
 
     /// Returns the index in `nodes` of the latest upgrade, or rollback, of `node` in this step.
     pub(super) fn last_upgrade(&self, step: usize, node: NodeId, rollback: bool) -> Option<usize> {
-        let matches = |entry: &NodeUpgrade| (entry.step, entry.node, entry.report.rollback) == (step, node, rollback);
-        self.nodes.iter().rposition(matches)
+        let mut entries = self.nodes.iter();
+        entries.rposition(|entry| entry.step == step && entry.node == node && entry.report.rollback == rollback)
     }
 
     /// Returns the number of nodes that the upgrade `id` has upgraded and that have passed their health check.
     pub(crate) fn upgraded_count(&self, run: &Run, id: &str) -> usize {
         let Some(step) = run.upgrade_step(id) else { return 0 };
-        let passed = |report: &&MoveReport| !report.rollback && report.gated_ms.is_some();
-        self.move_reports(step).filter(passed).count()
+        let passed = self
+            .move_reports(step)
+            .filter(|report| !report.rollback && report.gated_ms.is_some());
+        passed.count()
     }
 
     /// Summarizes an upgrade step, for example `3 of 4 nodes upgraded to v2`.
     pub(crate) fn describe(&self, run: &Run, step: usize, upgrade: &Upgrade) -> String {
         let moved = self.upgraded_count(run, &upgrade.id);
-        let is_rolled_back = |report: &&MoveReport| report.rollback && report.gated_ms.is_some();
-        let rolled_back = self.move_reports(step).filter(is_rolled_back);
+        let rolled_back = self
+            .move_reports(step)
+            .filter(|report| report.rollback && report.gated_ms.is_some());
         let rolled_back: Vec<_> = rolled_back.map(|report| report.node.clone()).collect();
         if let Some(KeyMove { from, to, .. }) = &upgrade.keys {
+            // A key move restarts both nodes.
             return match moved {
                 2 => format!("{to} validates with the key of {from}"),
                 _ => format!("{to} did not take over the validator key of {from}"),
@@ -224,28 +229,32 @@ impl Upgrades {
 
     /// Returns the periods in which nodes ran different versions, except those between the restarts of one batch.
     pub(crate) fn mixed_periods(&self) -> Vec<MixedReport> {
-        let lasted = |mixed: &&MixedReport| {
+        let mut periods = self.mixed_periods.clone();
+        periods.retain(|mixed| {
             mixed
                 .to_ms
                 .is_none_or(|to| to.abs_diff(mixed.from_ms) >= MIN_MIXED_TIME.0)
-        };
-        self.mixed_periods.iter().filter(lasted).cloned().collect()
+        });
+        periods
     }
 
     pub(crate) fn reports(&self, run: &Run) -> Vec<UpgradeReport> {
-        let report = |(step, upgrade): (&Step, &Upgrade)| UpgradeReport {
+        let reports = run.plan().upgrades().map(|(step, upgrade)| UpgradeReport {
             id: upgrade.id.clone(),
             step: step.index,
             to: upgrade.to.clone(),
             nodes: self.move_reports(step.index).cloned().collect(),
-        };
-        run.plan().upgrades().map(report).collect()
+        });
+        reports.collect()
     }
 
     /// Returns the version that each node runs now; empty if no node was upgraded.
     pub(crate) fn current_versions(&self, nodes: &Nodes) -> BTreeMap<NodeName, String> {
-        let listed = nodes.chain_nodes().iter().filter(|_| self.changes_versions);
-        listed
+        if !self.changes_versions {
+            return BTreeMap::new();
+        }
+        let nodes = nodes.chain_nodes().iter();
+        nodes
             .map(|node| (node.name().clone(), node.version().to_owned()))
             .collect()
     }

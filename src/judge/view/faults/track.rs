@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trialnet_model::{
-    Action, Condition, Expect, Fault, FaultDuration, Impact, Ms, Plan, Repeat, ScheduledFault, Targets, Window,
-};
+use trialnet_model::{Action, Condition, Fault, FaultDuration, Impact, Ms, Plan, Repeat, Targets, Window};
 
 use crate::view::catch_up::CatchUp;
 use crate::view::faults::FaultId;
-use crate::view::nodes::{NodeId, to_node_ids};
+use crate::view::nodes::{NodeId, to_indices, to_node_ids};
 use crate::view::quorum::HaltBaseline;
 
 /// The growth of the quorum height while one fault was active.
@@ -71,8 +69,7 @@ pub(crate) struct FaultTrack {
     pub(super) exceeded_scope: bool,
     /// When reverting the fault failed.
     pub(super) revert_failed: Option<Ms>,
-    /// For a fault that blocks disk writes: each target's height before the fault. Later blocks may be
-    /// lost.
+    /// For a fault that blocks disk writes: each target's height before the fault. Later blocks may be lost.
     pub(super) persisted_heights: BTreeMap<NodeId, u64>,
     /// The first time that a target's pod or process was replaced during the fault. The replacement is not affected.
     pub(super) dropped: Option<Ms>,
@@ -231,31 +228,35 @@ impl FaultTrack {
     /// Creates a tracker for every fault in the plan: of steps, repetitions, upgrade batches and the chaos schedule.
     /// [`Faults`](super::Faults) assigns their IDs.
     pub(super) fn all(plan: &Plan) -> Vec<Self> {
-        let of_steps = plan
-            .faults()
-            .map(|(step, fault)| Self::new(plan, Some(step.index), fault));
-        let repeats = plan.repeats.iter().filter_map(|Repeat { step, fault, .. }| {
-            let (_, first) = plan.faults().find(|(of, _)| of.index == *step)?;
-            let recovery_timeout = Self::new(plan, Some(*step), first).recovery_timeout;
-            Some(Self {
-                repeat_of: Some(first.id.clone()),
-                recovery_timeout,
-                ..Self::new(plan, Some(*step), fault)
-            })
-        });
-        let batches = plan.upgrades().flat_map(|(step, upgrade)| {
-            let batches = upgrade.batches.iter();
-            let both = batches.flat_map(|batch| [&batch.forward, &batch.rollback]);
-            both.map(|fault| Self::new(plan, Some(step.index), fault))
-        });
-        let scheduled = plan.chaos.iter().flat_map(|chaos| {
-            let tracked = |timed: &ScheduledFault| Self {
-                recovery_timeout: chaos.recovery,
-                ..Self::new(plan, None, &timed.fault)
+        let mut all = Vec::new();
+        for (step, fault) in plan.faults() {
+            all.push(Self::new(plan, Some(step.index), fault));
+        }
+        for Repeat { step, fault, .. } in &plan.repeats {
+            let Some((_, first)) = plan.faults().find(|(of, _)| of.index == *step) else {
+                continue;
             };
-            chaos.schedule.iter().map(tracked)
-        });
-        let mut all: Vec<Self> = of_steps.chain(repeats).chain(batches).chain(scheduled).collect();
+            all.push(Self {
+                repeat_of: Some(first.id.clone()),
+                // An `expect.recovery` names only the first injection.
+                recovery_timeout: recovery_timeout(plan, first),
+                ..Self::new(plan, Some(*step), fault)
+            });
+        }
+        for (step, upgrade) in plan.upgrades() {
+            for batch in &upgrade.batches {
+                all.push(Self::new(plan, Some(step.index), &batch.forward));
+                all.push(Self::new(plan, Some(step.index), &batch.rollback));
+            }
+        }
+        if let Some(chaos) = &plan.chaos {
+            for scheduled in &chaos.schedule {
+                all.push(Self {
+                    recovery_timeout: chaos.recovery,
+                    ..Self::new(plan, None, &scheduled.fault)
+                });
+            }
+        }
         // Put each fault before its repetitions. The order matters only for reports.
         all.sort_by_key(|tracked| tracked.step.unwrap_or(usize::MAX));
         all
@@ -266,17 +267,11 @@ impl FaultTrack {
             Targets::Nodes(names) => plan.target_indices(names),
             Targets::Leader { .. } => Vec::new(),
         };
-        let mut required_by = plan.nodes_down_with(&targets);
-        required_by.retain(|node| fault.impact().takes_offline() && !targets.contains(node));
-        let required_by: BTreeSet<NodeId> = to_node_ids(required_by);
-        let recovery_timeout = plan.steps.iter().find_map(|step| match &step.action {
-            Action::Expect(Expect {
-                condition: Condition::Recovery { of },
-                window: Window::Within(within),
-                ..
-            }) if *of == fault.id => Some(*within),
-            _ => None,
-        });
+        let mut required_by = BTreeSet::new();
+        if fault.impact().takes_offline() {
+            let down = plan.nodes_down_with(&targets).into_iter();
+            required_by = to_node_ids(down.filter(|node| !targets.contains(node)));
+        }
         Self {
             id: FaultId::default(),
             fault: fault.clone(),
@@ -304,7 +299,7 @@ impl FaultTrack {
             manual_heal: None,
             gated: None,
             failed: None,
-            recovery_timeout: recovery_timeout.unwrap_or(plan.timeouts.settle),
+            recovery_timeout: recovery_timeout(plan, fault),
             catch_up: None,
             recovered: None,
             skipped: None,
@@ -332,49 +327,66 @@ impl FaultTrack {
     /// Whether `node` is a target that was neither replaced nor restarted by a `start` step during the fault, or
     /// requires a service that is a target.
     pub(crate) fn applies_to(&self, node: NodeId) -> bool {
-        let is_current = !self.dropped_targets.contains_key(&node) && !self.released.contains(&node);
-        self.targets.contains(&node) && is_current || self.required_by.contains(&node)
+        if self.required_by.contains(&node) {
+            return true;
+        }
+        self.targets.contains(&node) && !self.dropped_targets.contains_key(&node) && !self.released.contains(&node)
     }
 
     /// Whether the fault accounts for failures of `node`. If the node's pod or process was replaced during the fault,
     /// failures are accepted only for `recovery_timeout` after the replacement, so that the new process can start.
     pub(crate) fn explains(&self, node: NodeId, now: Ms) -> bool {
-        let left = self.dropped_targets.get(&node);
-        let targeted = self.targets.contains(&node) && !self.released.contains(&node);
-        targeted && left.is_none_or(|at| now <= *at + self.recovery_timeout) || self.required_by.contains(&node)
+        if self.required_by.contains(&node) {
+            return true;
+        }
+        if !self.targets.contains(&node) || self.released.contains(&node) {
+            return false;
+        }
+        let replaced = self.dropped_targets.get(&node);
+        replaced.is_none_or(|at| now <= *at + self.recovery_timeout)
     }
 
     /// Whether the fault's injection has begun and its revert is not verified yet. Such a fault is called *declared*.
     pub(crate) const fn is_declared(&self) -> bool {
-        self.is_upgrading() || self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none()
+        self.is_upgrading() || (self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none())
     }
 
     /// Whether the fault may affect its targets: from the start of its injection until they have caught up after the
     /// revert, or `recovery_timeout` has expired.
     pub(crate) fn may_be_in_effect(&self, now: Ms) -> bool {
-        match self.revert_verified {
-            _ if self.is_upgrading() => true,
-            _ if self.planned.is_none() || self.skipped.is_some() => false,
-            None => true,
-            Some(at) => self.recovered.is_none() && now <= at + self.recovery_timeout,
+        if self.is_declared() {
+            return true;
         }
+        if self.planned.is_none() || self.skipped.is_some() {
+            return false;
+        }
+        self.recovery_deadline().is_some_and(|deadline| now <= deadline)
+    }
+
+    /// Returns when the targets must have caught up; `None` before the revert is verified, and after they have.
+    pub(crate) fn recovery_deadline(&self) -> Option<Ms> {
+        if self.recovered.is_some() {
+            return None;
+        }
+        Some(self.revert_verified? + self.recovery_timeout)
     }
 
     /// Returns the earliest time at which the fault may have ended, by revert, expiry or failure; `None` if unknown so
     /// far.
     pub(crate) fn certain_until(&self) -> Option<Ms> {
-        let timed = match (self.fault.duration, self.verified) {
+        let expiry = match (self.fault.duration, self.verified) {
             (FaultDuration::For(time), Some(verified)) => Some(verified + time),
             _ => None,
         };
-        let ended = [
+        let ends = [
+            expiry,
             self.ending,
             self.dropped,
             self.reverted,
             self.revert_verified,
             self.no_effect,
         ];
-        (ended.into_iter().chain([timed])).flatten().min()
+        ends.into_iter().flatten().min()
     }
 
     /// Whether the fault is verified and its revert has not begun.
@@ -383,16 +395,19 @@ impl FaultTrack {
         if self.impact.starts_double_signers() {
             return self.is_declared();
         }
+        if self.verified.is_none() || self.fault.duration == FaultDuration::Immediate {
+            return false;
+        }
         // Kubernetes may restart a target before its absence is recorded, or reschedule a drained pod on another
-        // cluster node. It is unknown when a node needs to write to disk. Passing the height of an upgrade plan is a
-        // failure, but not a safety violation.
-        self.verified.is_some()
-            && !matches!(self.fault.duration, FaultDuration::Immediate)
-            && !self.auto_restarts
-            && !self.impact.may_stay_online()
-            && !self.impact.consumes_disk()
-            && !self.impact.halts_for_upgrade()
-            && self.certain_until().is_none_or(|until| now < until)
+        // cluster node. It is unknown when a node needs to write to disk.
+        if self.auto_restarts || self.impact.may_stay_online() || self.impact.consumes_disk() {
+            return false;
+        }
+        // Passing the height of an upgrade plan is a failure, but not a safety violation.
+        if self.impact.halts_for_upgrade() {
+            return false;
+        }
+        self.certain_until().is_none_or(|until| now < until)
     }
 
     /// Whether the fault may still be active when the run ends. That is allowed for a node that was stopped and never
@@ -427,10 +442,9 @@ impl FaultTrack {
     pub(crate) fn is_ended_by(&self, action: &Action, plan: &Plan) -> bool {
         match action {
             Action::Heal { faults } => faults.iter().any(|id| self.matches_id(id)),
-            Action::Start { nodes } => {
-                let is_started =
-                    |node: &NodeId| plan.node_names([&node.index()]).iter().any(|name| nodes.contains(name));
-                plan.is_ended_by_start(&self.fault) && self.targets.iter().any(is_started)
+            Action::Start { nodes } if plan.is_ended_by_start(&self.fault) => {
+                let targets = plan.node_names(&to_indices::<Vec<_>>(self.targets.iter()));
+                targets.iter().any(|name| nodes.contains(name))
             }
             _ => false,
         }
@@ -444,14 +458,19 @@ impl FaultTrack {
 
     /// Returns the wait for the targets to catch up, from the verified revert until they have recovered.
     pub(crate) fn awaited_catch_up(&self) -> Option<&CatchUp> {
-        self.catch_up.as_ref().filter(|_| self.recovered.is_none())
+        if self.recovered.is_some() {
+            return None;
+        }
+        self.catch_up.as_ref()
     }
 
     /// Returns the version that the targets run after the fault, if the fault is a rollout of that version.
     pub(crate) fn rolled_out_version<'a>(&self, plan: &'a Plan) -> Option<&'a str> {
         let change = plan.steps[self.step?].change.as_ref()?;
-        change.expect_version.as_ref()?;
-        Some(&change.group.as_ref()?.version)
+        match (&change.expect_version, &change.group) {
+            (Some(_), Some(group)) => Some(&group.version),
+            _ => None,
+        }
     }
 
     /// Describes how the fault failed to work as declared, which invalidates results under it; `None` if it worked.
@@ -472,16 +491,21 @@ impl FaultTrack {
 
     /// Returns the earliest time at which the fault may have ended, also counting a target's restart by Kubernetes.
     pub(crate) fn active_until(&self) -> Option<Ms> {
-        let restarts = self.restarted.values().copied().filter(|_| self.auto_restarts);
-        restarts.chain(self.certain_until()).min()
+        if !self.auto_restarts {
+            return self.certain_until();
+        }
+        self.restarted.values().copied().chain(self.certain_until()).min()
     }
 
     /// Returns when the targets began to wait for Kubernetes to restart them; `None` if the fault still keeps them
     /// down, or if Kubernetes does not restart them.
     pub(crate) fn restart_wait_began(&self) -> Option<Ms> {
-        match self.auto_restarts {
-            true => self.verified,
-            false => self.reverted.filter(|_| self.impact.replaces_containers()),
+        if self.auto_restarts {
+            self.verified
+        } else if self.impact.replaces_containers() {
+            self.reverted
+        } else {
+            None
         }
     }
 
@@ -508,4 +532,34 @@ impl FaultTrack {
         let down = self.impact.terminates_processes() || self.impact.pauses();
         down && self.is_declared() && self.applies_to(node)
     }
+
+    /// Returns the lowest height to which the fault may reset `node`; `None` if it cannot lower the node's height.
+    pub(super) fn regression_floor(&self, node: NodeId, now: Ms) -> Option<u64> {
+        if !self.explains(node, now) {
+            return None;
+        }
+        // The data is deleted with the pod, at a time that only Kubernetes knows.
+        if self.is_declared() && self.fault.wipe && self.impact.removes_pods() {
+            return Some(0);
+        }
+        // Lost writes show only after a restart, which may come after the heal.
+        if self.may_be_in_effect(now) && self.impact.blocks_writes() {
+            return Some(self.persisted_heights.get(&node).copied().unwrap_or(0));
+        }
+        None
+    }
+}
+
+/// Returns the timeout of the first `expect.recovery` of `fault`, or else `timeouts.settle`.
+fn recovery_timeout(plan: &Plan, fault: &Fault) -> Ms {
+    for step in &plan.steps {
+        if let Action::Expect(expect) = &step.action
+            && let Condition::Recovery { of } = &expect.condition
+            && let Window::Within(timeout) = expect.window
+            && *of == fault.id
+        {
+            return timeout;
+        }
+    }
+    plan.timeouts.settle
 }

@@ -142,6 +142,7 @@ impl LoadTrack {
     /// Returns the results of the lookups in these blocks, if they represent all of the blocks.
     fn find_sample(&self, load: &Load, blocks: &[&Block]) -> Option<SampleResults> {
         let spacing = sample_spacing(load);
+        // Each node's transactions are sampled separately, so all nodes may be just short of their next lookup.
         let max_unsampled = spacing * (load.nodes.len() as u64 + 1);
         let mut total = SampleResults::default();
         let mut unsampled = 0;
@@ -159,6 +160,10 @@ impl LoadTrack {
             }
         }
         let included: u64 = blocks.iter().map(|block| block.included()).sum();
-        (2 * total.count() * spacing >= included).then_some(total)
+        // At least half of the expected lookups must have a result.
+        if 2 * total.count() * spacing < included {
+            return None;
+        }
+        Some(total)
     }
 }

@@ -21,7 +21,8 @@ impl LoadView<'_> {
         let mut periods = Vec::new();
         for (number, stage) in (1..).zip(self.load.stages()) {
             let warm_up = Ms(stage.to.since(stage.from).0 / WARM_UP_DIVISOR);
-            let (from, to) = (self.start + stage.from + warm_up, self.start + stage.to);
+            let from = self.start + stage.from + warm_up;
+            let to = self.start + stage.to;
             if self.end() < to {
                 break;
             }
@@ -33,7 +34,7 @@ impl LoadView<'_> {
             } else if self.find_disturbance(from, to).is_some() {
                 Some(Limit::Fault)
             } else {
-                Some(self.find_largest_loss(starvation, from, to).1)
+                Some(self.find_largest_loss(starvation, from, to).cause)
             };
             periods.push(LoadPeriod { limit, ..period });
             if is_capacity(limit) {
@@ -54,7 +55,9 @@ impl LoadView<'_> {
             let end = tracked.recovered().or(tracked.gated());
             let blocks_load =
                 tracked.impact().explains_rpc_failure() && tracked.targets().iter().any(|node| nodes.contains(node));
-            planned < to && end.is_none_or(|end| end > from.max(self.start)) && (planned > self.start || blocks_load)
+            let overlaps = planned < to && end.is_none_or(|end| end > from.max(self.start));
+            let is_condition = planned <= self.start && !blocks_load;
+            overlaps && !is_condition
         })
     }
 
@@ -72,16 +75,16 @@ impl LoadView<'_> {
         let stages = self.ramp_stages(starvation);
         // A stage that loses less than the tolerance may still build a backlog.
         let capacity = stages.iter().filter_map(|stage| stage.committed).fold(0.0, f64::max);
-        let is_sustained = |(stage, rate): &(&LoadPeriod, &f64)| {
+        let sustained = stages.iter().zip(&self.load.ramp).rfind(|(stage, rate)| {
             let slack = EDGE_TRANSACTIONS / seconds(Ms(stage.duration_ms));
             stage.limit.is_none() && **rate <= capacity * PRECISION + slack
-        };
-        let sustained = stages.iter().zip(&self.load.ramp).rfind(is_sustained);
+        });
         // If a fault has disturbed a stage above the last one that kept up, the chain may sustain that rate too.
-        let mut failed = stages.iter().rev().map_while(|stage| stage.limit);
-        let limit = match failed.clone().any(|limit| limit == Limit::Fault) {
-            true => Some(Limit::Fault),
-            false => failed.next(),
+        let mut last_limits = stages.iter().rev().map_while(|stage| stage.limit);
+        let limit = if last_limits.any(|limit| limit == Limit::Fault) {
+            Some(Limit::Fault)
+        } else {
+            stages.last().and_then(|stage| stage.limit)
         };
         Some(RampReport {
             load: self.load.id.clone(),

@@ -131,10 +131,16 @@ impl Answers {
 
     /// Exchanges the voting powers of two nodes in the stored validator set.
     pub(super) fn swap_powers(&mut self, first: &str, second: &str) {
-        if let Some(ReportedValidators { powers, .. }) = &mut self.validators {
-            let (of_first, of_second) = (powers.remove(first), powers.remove(second));
-            powers.extend(of_first.map(|power| (second.to_owned(), power)));
-            powers.extend(of_second.map(|power| (first.to_owned(), power)));
+        let Some(ReportedValidators { powers, .. }) = &mut self.validators else {
+            return;
+        };
+        let of_first = powers.remove(first);
+        let of_second = powers.remove(second);
+        if let Some(power) = of_first {
+            powers.insert(second.to_owned(), power);
+        }
+        if let Some(power) = of_second {
+            powers.insert(first.to_owned(), power);
         }
     }
 }

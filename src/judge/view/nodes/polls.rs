@@ -87,11 +87,11 @@ impl Polls {
     /// Notes a poll that was sent at `sent`, and any break before it. Returns `false` if a later poll was answered
     /// first, so that the result of this one is obsolete.
     pub(super) fn on_poll(&mut self, run: &Run, sent: Ms) -> bool {
-        if let Some(before) = self
-            .last_polled
-            .zip(run.ready())
-            .map(|(before, ready)| before.max(ready))
+        if let Some(last_polled) = self.last_polled
+            && let Some(ready) = run.ready()
         {
+            // Nothing needs to be observed before the network is ready.
+            let before = last_polled.max(ready);
             let gap = sent.since(before);
             if gap > MAX_GAP {
                 self.gap = Some(sent);
@@ -123,11 +123,9 @@ impl Polls {
 
     /// Extends or starts the streak of failures. A failure that `is_expected` restarts the streak's timer.
     pub(super) fn on_failure(&mut self, run: &Run, sent: Ms, cause: RpcFailure, detail: &str, is_expected: bool) {
-        // Node failures, a lost port-forward and a slowly opening port-forward are timed separately.
-        let forward_failure = |cause: RpcFailure| cause.is_infrastructure().then_some(cause);
         let unanswered_since = self.rpc_failure.as_ref().map_or(sent, |streak| streak.unanswered_since);
         let streak = match &mut self.rpc_failure {
-            Some(streak) if forward_failure(streak.cause) == forward_failure(cause) => streak,
+            Some(streak) if are_timed_together(streak.cause, cause) => streak,
             other => other.insert(FailureStreak {
                 since: sent,
                 unanswered_since,
@@ -145,6 +143,12 @@ impl Polls {
             streak.unanswered_since = sent;
         }
     }
+}
+
+/// Whether two failures belong to one streak. All failures of the node do. Those of trialnet, such as a lost and a
+/// slowly opening port-forward, are each timed separately.
+fn are_timed_together(one: RpcFailure, other: RpcFailure) -> bool {
+    one == other || (!one.is_infrastructure() && !other.is_infrastructure())
 }
 
 /// Returns a short phrase for the cause of an RPC failure, such as "connection refused".

@@ -39,6 +39,11 @@ impl Process {
         self.alive
     }
 
+    /// Whether the backend has reported an exit, and no start since.
+    pub(crate) const fn has_exited(&self) -> bool {
+        matches!(self.alive, Some(false))
+    }
+
     pub(crate) const fn started_at(&self) -> Ms {
         self.started_at
     }
@@ -93,10 +98,13 @@ impl Process {
     }
 
     /// Records any exit. `was_observed` says whether a poll has succeeded shortly before.
-    pub(in crate::view) fn on_exited(&mut self, now: Ms, was_observed: bool) {
-        if self.alive.replace(false) != Some(false) {
-            self.exited_unobserved = (!was_observed).then_some(now);
+    pub(in crate::view) const fn on_exited(&mut self, now: Ms, was_observed: bool) {
+        // Of several components, the first one to exit counts.
+        if self.has_exited() {
+            return;
         }
+        self.alive = Some(false);
+        self.exited_unobserved = if was_observed { None } else { Some(now) };
     }
 
     /// Stores the description and the code of an exit that trialnet did not request.

@@ -78,8 +78,8 @@ impl QuorumInputs {
         }
         self.faults.resize(state.faults.iter().len(), None);
         let mut has_changed = false;
-        for &i in updated {
-            has_changed |= replace(&mut self.nodes[i.index()], NodeInput::of(&state.nodes[i]));
+        for &node in updated {
+            has_changed |= replace(&mut self.nodes[node.index()], NodeInput::of(&state.nodes[node]));
         }
         for (input, tracked) in self.faults.iter_mut().zip(state.faults.iter()) {
             has_changed |= replace(input, FaultInput::of(state.run, tracked));
