@@ -51,7 +51,7 @@ use crate::ledger::Ledger;
 use crate::obligations::Conclusion;
 pub use crate::view::View;
 use crate::view::load::rates::LoadView;
-pub use crate::view::recovery::GateStatus;
+pub use crate::view::recovery::gate::GateStatus;
 pub use crate::view::series::{Point, SeriesId};
 pub use crate::view::upgrade_halts::HaltStatus;
 

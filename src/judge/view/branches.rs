@@ -146,7 +146,10 @@ impl Branches {
     /// Returns the time up to which the branch of `node` is known; `None` if it is known up to its latest response.
     pub(crate) fn unread_since(&self, node: NodeId) -> Option<Ms> {
         let branch = self.by_node.get(&node)?;
-        (!branch.unread_tips.is_empty()).then_some(branch.followed_until)
+        if branch.unread_tips.is_empty() {
+            return None;
+        }
+        Some(branch.followed_until)
     }
 
     /// Returns the height up to which the branch of `node` is known.

@@ -77,7 +77,7 @@ impl Exemptions<'_> {
         let pause = self.find(|tracked| {
             tracked.impact().pauses() && tracked.may_be_in_effect(now) && tracked.explains(node, now)
         })?;
-        // Trialnet's own pods have no liveness probe.
+        // Only a pod whose spec trialnet did not write can have such a probe.
         if self.run.plan().node_has(self.nodes[node].name(), Capability::KnownSpec) {
             return None;
         }

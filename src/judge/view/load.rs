@@ -1,6 +1,9 @@
 //! Tracks how many transactions each `load` step has sent, and how many the chain has accepted and committed.
 
 mod commits;
+mod goals;
+mod limits;
+mod periods;
 mod ramp;
 pub(crate) mod rates;
 

@@ -206,67 +206,6 @@ impl QuorumCalculator<'_> {
         let peers = peers_of(&self.chain.net().links, node);
         peers.filter(|peer| self.nodes[*peer].started()).count() as u64
     }
-
-    /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
-    ///
-    /// The fault must not share a node with another fault, exceed `max_targets`, or risk a halt. A reverted fault
-    /// counts as active until its targets have caught up or its recovery timeout has expired.
-    pub(crate) fn budget_conflict(&self, id: &str) -> Option<String> {
-        let chaos = self.run.plan().chaos.as_ref()?;
-        let tracked = self.faults.find(id)?;
-        let targets: BTreeSet<NodeId> = to_node_ids(self.run.plan().affected_nodes(tracked.fault()));
-        let in_effect = self.faults.ids_where(|other| other.may_be_in_effect(self.run.now()));
-
-        let mut affected = targets.clone();
-        for other in in_effect.iter().map(|fault| &self.faults[*fault]) {
-            if !takes_budget(chaos, other) {
-                continue;
-            }
-            let theirs = self.affected_by(other);
-            if let Some(node) = targets.intersection(&theirs).next() {
-                return Some(describe_shared_node(self.nodes[*node].name(), other));
-            }
-            affected.extend(theirs);
-        }
-        if let Some(max_targets) = chaos.max_targets
-            && affected.len() > max_targets
-        {
-            return Some(format!(
-                "{} nodes would be targeted at once, more than the limit of {max_targets}",
-                affected.len()
-            ));
-        }
-        if chaos.allow_halt {
-            return None;
-        }
-        self.describe_possible_halt(&in_effect, tracked)
-    }
-
-    /// Describes how the chain could halt if `added` joined the faults `in_effect`; `None` if it could not.
-    fn describe_possible_halt(&self, in_effect: &[FaultId], added: &FaultTrack) -> Option<String> {
-        let targets: Vec<usize> = to_indices(added.targets().iter());
-        let mut effects = self.faults.effects(self.run, in_effect, &self.nodes.absent());
-        effects.extend(effects_of(self.run.plan(), added.fault(), &targets));
-        if effects.is_empty() {
-            return None;
-        }
-        let analysis = quorum::evaluate_budget(self.chain.net(), &effects);
-        if analysis.liveness == ExpectedLiveness::MustProgress {
-            return None;
-        }
-        Some(format!("the chain could halt: {}", analysis.explanation))
-    }
-
-    /// Returns the nodes that a fault affects. A node that a `start` step has restarted is omitted once
-    /// it has caught up.
-    fn affected_by(&self, tracked: &FaultTrack) -> BTreeSet<NodeId> {
-        let mut affected: BTreeSet<NodeId> = match &tracked.fault().targets {
-            Targets::Nodes(_) => to_node_ids(self.run.plan().affected_nodes(tracked.fault())),
-            Targets::Leader { .. } => tracked.targets().iter().copied().collect(),
-        };
-        affected.retain(|node| !tracked.released().contains(node) || self.nodes[*node].join_by().is_some());
-        affected
-    }
 }
 
 /// Returns since when a condition has held without a break, given its `previous` start; `None` unless it `holds` now.

@@ -1,22 +1,21 @@
 //! Passes each record to the parts of the [`View`] that it changes. No part changes another one.
 
+mod polls;
+mod processes;
+mod upgrades;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use trialnet_model::plan::upgrade::Upgrade;
-use trialnet_model::record::{
-    FaultState, MembershipState, Phase, ProposalState, Record, RpcFailure, Sample, StepState, TimedRecord, UpgradeState,
-};
-use trialnet_model::{Action, Ms, NodeName, Step};
+use trialnet_model::record::{FaultState, MembershipState, Phase, ProposalState, Record, StepState, TimedRecord};
+use trialnet_model::{Action, NodeName, Step};
 
-use crate::effects::in_flight_blocks;
 use crate::view::View;
-use crate::view::assumptions::{find_excess_outage, find_power_mismatch};
+use crate::view::assumptions::find_power_mismatch;
 use crate::view::change::Change;
 use crate::view::faults::FaultId;
 use crate::view::nodes::NodeId;
 use crate::view::participation::Participation;
-use crate::view::upgrade_halts::HaltStatus;
 
 impl View {
     /// Updates the state from the next record.
@@ -174,97 +173,6 @@ impl View {
         }
     }
 
-    /// Records a successful status poll of `node`: first for the node, then for the chain, whose heights the faults
-    /// and the steps read.
-    fn on_sample(&mut self, node: NodeId, sample: &Sample) {
-        if !self.nodes.on_poll(&self.run, node, sample.sent) {
-            return;
-        }
-        self.change = Some(Change::Sampled(node));
-        self.nodes.on_sample(node, sample);
-        self.update_floor(node, sample);
-        self.branches.on_sample(&self.run, node, sample);
-
-        self.chain.on_sample(&self.run, &self.nodes, &self.quorum, node, sample);
-        self.attribute_plan_halts();
-
-        let slack = in_flight_blocks(self.chain.net());
-        self.faults.observe_halts(&self.run, node, sample, slack);
-        self.memberships.observe_halts(node, sample, slack);
-        self.quorum.raise_halt_baseline(sample);
-        self.faults.count_blocks(&self.run, &self.chain, sample);
-        self.scopes
-            .count_blocks(&self.run, &self.chain, &self.faults, &self.steps);
-        self.track_recovery(node, sample);
-    }
-
-    /// Updates the height below which `node` must not fall.
-    fn update_floor(&mut self, node: NodeId, sample: &Sample) {
-        if sample.height < self.nodes[node].data().floor()
-            && let Some(kept) = self.faults.regression_floor(&self.run, node)
-        {
-            // A new pod has none of the old pod's data, and a node loses the blocks that it could not write.
-            let data = self.nodes.data_mut(node);
-            data.lower_floor(sample.sent, kept);
-            data.withdraw(kept.saturating_add(1)..=self.chain.highest_possible_height(&self.run));
-        }
-        // A node disconnects its new blocks before it connects those of another branch, but keeps the older ones.
-        if self.exemptions().of_separation().is_none() {
-            self.nodes.data_mut(node).raise_floor(sample);
-        }
-    }
-
-    /// Uses a status poll of `node` to track whether the node has caught up. A node must catch up after a late start,
-    /// after a fault is reverted, and after the last step.
-    fn track_recovery(&mut self, node: NodeId, sample: &Sample) {
-        if self.chain.has_joined(&self.run, sample.height) {
-            self.nodes.end_joining(node);
-        }
-        let progress = PollProgress {
-            height: sample.height,
-            is_near: self.chain.quorum_height().saturating_sub(sample.height) <= self.run.plan().invariants.max_lag,
-            is_at_idle_tip: self.recovery().may_idle() && self.branches.is_at_tip(&self.nodes, node),
-        };
-        self.settle
-            .count_poll(&self.run, node, sample.sent, |mark| progress.has_passed(mark));
-        for fault in self.faults.ids_where(|tracked| tracked.awaited_catch_up().is_some()) {
-            let Some(catch_up) = self.faults[fault].catch_up() else {
-                continue;
-            };
-            // A poll from before the revert says nothing about the recovery.
-            if sample.sent < catch_up.since() {
-                continue;
-            }
-            let mark = catch_up.mark();
-            // Votes from before the revert can still finalize older blocks.
-            let finalizes = !self.quorum.liveness().recovery_needs_finality || sample.finalized > Some(mark);
-            self.faults
-                .count_poll(fault, node, finalizes && progress.has_passed(mark));
-            // While other faults hold all of its nodes down, the recovery from this fault is not proven.
-            if self.recovery().unrecovered_nodes(fault).is_empty() && !self.recovery().must_recover(fault).is_empty() {
-                self.faults.mark_recovered(fault, sample.sent);
-            }
-        }
-    }
-
-    fn on_rpc_failure(&mut self, node: NodeId, sent: Ms, cause: RpcFailure, detail: &str) {
-        // The time in which a node cannot join does not count against it.
-        if self.calculator().awaits_quorum(node) {
-            self.nodes.begin_joining(&self.run, node);
-        }
-        let is_expected = self.exemptions().of_rpc(node).is_some() || self.run.infra_lost();
-        if !self.nodes.on_poll(&self.run, node, sent) {
-            return;
-        }
-        self.nodes
-            .on_rpc_failure(&self.run, node, sent, cause, detail, is_expected);
-        if let Some(outage) = find_excess_outage(&self.run, &self.nodes, &self.faults) {
-            // The chain is not to blame if it loses its quorum now.
-            self.faults.lift_max_unavailable(outage.step);
-            self.change = Some(Change::ExcessOutage(outage));
-        }
-    }
-
     /// Records that `node` has replaced `depth` blocks, from `height` on.
     fn on_reorg(&mut self, node: NodeId, height: u64, depth: u64) {
         self.branches.on_reorg(node, depth);
@@ -337,66 +245,6 @@ impl View {
                 self.upgrades.on_rollout(&self.run, &self.nodes);
             }
         }
-    }
-
-    /// Processes the progress of a node's upgrade.
-    fn on_upgrade(&mut self, id: &str, node: &str, (from, to): (&str, &str), rollback: bool, state: &UpgradeState) {
-        let (Some(step), Some(node_id)) = (self.run.upgrade_step(id), self.nodes.id_of(node)) else {
-            return;
-        };
-        if *state == UpgradeState::Begun {
-            self.upgrades
-                .begin(&self.run, &self.nodes, step, node_id, (from, to), rollback);
-        }
-        let Some(at) = self.upgrades.last_upgrade(step, node_id, rollback) else {
-            return;
-        };
-        self.upgrades.record_progress(&self.run, &self.nodes, at, state);
-        match state {
-            UpgradeState::Replaced => {
-                self.nodes.set_version(node_id, to);
-                self.upgrades.update_mixed_periods(&self.run, &self.nodes);
-                if let Action::Upgrade(Upgrade { keys: Some(keys), .. }) = &self.run.plan().steps[step].action
-                    && keys.to == node
-                {
-                    self.nodes.swap_keys(&keys.from, &keys.to);
-                    self.chain.update_powers(&self.run, &self.nodes, &self.quorum);
-                }
-            }
-            UpgradeState::Gated { .. } => {
-                for batch in self.faults.batches_of(&self.run, step, node_id, rollback) {
-                    let targets = self.faults[batch].targets();
-                    if self.upgrades.have_passed_gate(step, targets, rollback) {
-                        self.faults.mark_gated(&self.run, batch);
-                    }
-                }
-            }
-            UpgradeState::Failed { .. } => self.faults.fail_batches(&self.run, step, node_id, rollback),
-            _ => {}
-        }
-    }
-
-    /// If `node` has halted at its configured halt height, marks the node's upgrade as begun, so that the halt is not
-    /// reported as a crash or a stall. A node may reach the halt height before the `upgrade` step starts.
-    pub(super) fn attribute_configured_halt(&mut self, node: NodeId) {
-        let name = self.nodes[node].name();
-        let mut ids = Vec::new();
-        for (_, upgrade) in self.run.plan().upgrades() {
-            if let Some(height) = upgrade.halt
-                && self.upgrade_halts().check_configured_halt(name, height) == HaltStatus::Halted
-            {
-                let batches = upgrade.batches.iter().filter(|batch| batch.nodes().contains(name));
-                ids.extend(batches.map(|batch| batch.forward.id.clone()));
-            }
-        }
-        self.faults.mark_started(&self.run, &ids);
-    }
-
-    /// Marks an on-chain upgrade as begun once the chain reaches the height in the upgrade's governance proposal, so
-    /// that the resulting halt is not reported as a stall.
-    fn attribute_plan_halts(&mut self) {
-        let halted = self.upgrades.take_reached_plans(&self.run, &self.chain);
-        self.faults.mark_started(&self.run, &halted);
     }
 
     fn on_infra_error(&mut self, node: Option<NodeId>) {

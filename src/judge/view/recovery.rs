@@ -1,9 +1,10 @@
 //! Decides whether the targets of a reverted fault have caught up.
 
-use std::collections::BTreeMap;
+mod convergence;
+pub(crate) mod gate;
+mod settling;
 
-use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::{Impact, Invariant, NodeName};
+use trialnet_model::Invariant;
 
 use crate::text::join_list;
 use crate::view::branches::Branches;
@@ -11,24 +12,12 @@ use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
-use crate::view::nodes::{NodeId, NodeTrack, Nodes};
+use crate::view::nodes::{NodeId, Nodes, peers_of};
 use crate::view::participation::Participation;
 use crate::view::quorum::Quorum;
 use crate::view::quorum_calculator::QuorumCalculator;
 use crate::view::run::Run;
-use crate::view::settle::{Settle, Settling};
-
-/// The status of the health check (gate) that a batch of upgraded nodes must pass before the upgrade continues.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum GateStatus {
-    /// The upgraded nodes have caught up and the chain has grown. Holds the current quorum height.
-    Passed(u64),
-    /// The named node's process has exited, so the batch of upgraded nodes can no longer pass its health check.
-    Exited(NodeName),
-    /// The upgraded nodes are not healthy yet. Holds a node that is still behind, if any, and all nodes' heights as
-    /// text.
-    Waiting(Option<NodeName>, String),
-}
+use crate::view::settle::Settle;
 
 /// Answers which nodes have yet to recover, from a fault or after the last step.
 pub(crate) struct RecoveryStatus<'a> {
@@ -143,66 +132,6 @@ impl RecoveryStatus<'_> {
         self.run.plan().network.consensus.can_diverge() && self.run.is_disabled(Invariant::MaxStall)
     }
 
-    /// Describes why `node` is not known to share the first block above `mark` with the other nodes or, if there is
-    /// no such block, its tip. `None` if it does, or if a fault still separates the nodes.
-    fn describe_divergence(&self, node: NodeId, mark: u64) -> Option<String> {
-        if !self.run.plan().network.records_branches() {
-            return None;
-        }
-        if self
-            .faults
-            .iter()
-            .any(|tracked| tracked.is_declared() && tracked.impact().cuts_links())
-        {
-            return None;
-        }
-        let name = self.nodes[node].name();
-        let limit = mark.saturating_add(1);
-        if let Some((other, height)) = self.branches.find_rival(self.nodes, node, limit) {
-            return Some(format!(
-                "{name} is on another branch than {} from height {height} on",
-                self.nodes[other].name()
-            ));
-        }
-        let needed = self.nodes[node].height()?.min(limit);
-        if self.branches.tip(node) < needed {
-            return Some(format!("{name} has not returned its block {needed}"));
-        }
-        None
-    }
-
-    /// Describes why the records cannot show whether `node` would join the winning branch, if they cannot.
-    pub(crate) fn explain_undecided_branch(&self, node: NodeId) -> Option<String> {
-        let track = &self.nodes[node];
-        if self.has_unread_branch(node) {
-            return Some(format!("trialnet could not read the latest blocks of {}", track.name()));
-        }
-        let has_rival = self.branches.find_rival(self.nodes, node, u64::MAX).is_some();
-        if !has_rival || !self.may_idle() || !track.is_responding() {
-            return None;
-        }
-        // A node keeps the branch that it saw first until another one is longer.
-        let mut responding = self.nodes.chain_nodes().iter().filter(|other| other.is_responding());
-        if responding.any(|other| other.height() != track.height()) {
-            return None;
-        }
-        Some("the branches are equally long; add a `mine` step, so that one of them wins".to_owned())
-    }
-
-    /// Whether `node` keeps up with the chain's height, but has not returned the blocks that show its branch.
-    fn has_unread_branch(&self, node: NodeId) -> bool {
-        if !self.run.plan().network.records_branches() || !self.nodes[node].is_responding() {
-            return false;
-        }
-        let Some(height) = self.nodes[node].height() else {
-            return false;
-        };
-        // While blocks are mined, a poll of the height is ahead of the requests for blocks.
-        let slack = if self.may_idle() { 0 } else { 2 };
-        let keeps_up = height.saturating_add(slack) >= self.chain.quorum_height();
-        keeps_up && self.branches.tip(node).saturating_add(slack) < height
-    }
-
     /// Whether `node` is a validator that must still sign a block above `height` to count as recovered. The votes of
     /// a validator that another fault slows down may always be too late for a block.
     fn lacks_signature(&self, node: NodeId, height: u64) -> bool {
@@ -250,37 +179,6 @@ impl RecoveryStatus<'_> {
         }
     }
 
-    /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
-    /// height has reached `goal`.
-    pub(crate) fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
-        let Some(batch) = self.faults.find(id) else {
-            return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
-        };
-        if let Some(node) = self.faults.find_exited(self.nodes, batch.targets()) {
-            return GateStatus::Exited(node);
-        }
-        let height = self.chain.quorum_height();
-        let lagging = self.find_lagging(batch);
-        if lagging.is_none() && height >= goal {
-            return GateStatus::Passed(height);
-        }
-        let name = lagging.map(|node| self.nodes[node].name().clone());
-        let heights = self.nodes.describe_heights();
-        let votes = self.describe_awaited_votes(batch.id());
-        GateStatus::Waiting(name, format!("quorum height is {height}; {heights}{votes}"))
-    }
-
-    /// Returns a node that keeps `batch` from passing its health check.
-    fn find_lagging(&self, batch: &FaultTrack) -> Option<NodeId> {
-        if batch.recovered().is_some() {
-            // A node that caught up once may have stalled since.
-            return batch.targets().iter().copied().find(|node| !self.follows_quorum(*node));
-        }
-        // The batch must wait even if other faults hold all of its nodes down.
-        let unrecovered = self.unrecovered_nodes(batch.id());
-        unrecovered.first().or(batch.targets().first()).copied()
-    }
-
     /// Whether `node` responds, and is at most `max_lag` blocks behind the quorum.
     pub(crate) fn follows_quorum(&self, node: NodeId) -> bool {
         let track = &self.nodes[node];
@@ -289,88 +187,5 @@ impl RecoveryStatus<'_> {
         };
         let lag = self.chain.blocks_behind(self.run, self.chain.quorum_height(), height);
         track.polls().rpc_failure().is_none() && lag <= self.run.plan().invariants.max_lag
-    }
-
-    /// Whether the network has recovered after the last step, and the blocks of the steps are final.
-    pub(crate) fn is_settled(&self) -> bool {
-        let awaits_revert = self
-            .faults
-            .iter()
-            .any(|tracked| tracked.is_declared() && !tracked.outlasts_run());
-        if awaits_revert {
-            return false;
-        }
-        let Some(nodes) = self.settling() else {
-            return false;
-        };
-        nodes
-            .values()
-            .all(|state| matches!(state, Settling::Exempt | Settling::Done))
-    }
-
-    /// Returns the progress of each node; `None` before the last step has ended.
-    pub(crate) fn settling(&self) -> Option<BTreeMap<NodeId, Settling>> {
-        let catch_up = self.settle.catch_up()?;
-        let goal = self.settle.goal()?;
-        let remaining = self.faults.ids_where(FaultTrack::outlasts_run);
-        let (required, without_quorum) = self.calculator.analyze_without(&remaining, &self.nodes.not_started());
-        let mut states = BTreeMap::new();
-        for node in self.nodes.chain_nodes().iter().map(NodeTrack::id) {
-            let has_quorum = required == ExpectedLiveness::MustProgress && !without_quorum.contains(&node);
-            let state = if has_quorum && self.must_run(node, &remaining) {
-                self.settling_of(node, catch_up, goal)
-            } else {
-                Settling::Exempt
-            };
-            states.insert(node, state);
-        }
-        Some(states)
-    }
-
-    /// Whether `node` must run at the end, although the faults `remaining` are never reverted. A node whose failure
-    /// has a finding already need not.
-    fn must_run(&self, node: NodeId, remaining: &[FaultId]) -> bool {
-        let is_held_down = remaining.iter().any(|fault| self.faults[*fault].applies_to(node));
-        let has_failed = self.nodes[node].has_infra_error() || self.nodes.has_crashed(self.run, node);
-        self.nodes[node].started() && !is_held_down && !has_failed
-    }
-
-    /// Returns the first requirement of the final recovery that `node` does not meet.
-    fn settling_of(&self, node: NodeId, catch_up: &CatchUp, goal: u64) -> Settling {
-        let mark = catch_up.mark();
-        if self.describe_divergence(node, mark).is_some() {
-            Settling::Converging(mark)
-        } else if !catch_up.has_caught_up(node) {
-            Settling::CatchingUp(mark)
-        } else if let Some(height) = self.awaited_signature(node) {
-            Settling::Signing(height)
-        } else if self.chain.final_height_of(self.nodes, node) < goal && !self.may_idle() {
-            Settling::Finalizing(goal)
-        } else if self.describe_unreadiness(node).is_some() {
-            Settling::Rejoining
-        } else {
-            Settling::Done
-        }
-    }
-
-    /// Describes what the final recovery still needs from `node_id`; `None` if it needs nothing.
-    pub(crate) fn describe_settling(&self, node_id: NodeId, state: Settling) -> Option<String> {
-        let node = &self.nodes[node_id];
-        match state {
-            Settling::Exempt | Settling::Done => None,
-            Settling::Converging(mark) => Some(format!(
-                "the nodes to converge: {}",
-                self.describe_divergence(node_id, mark)?
-            )),
-            Settling::CatchingUp(_) if self.may_idle() => Some(format!("{} to reach the tip", node.describe())),
-            Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
-            Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name())),
-            Settling::Rejoining => Some(format!("a node to rejoin: {}", self.describe_unreadiness(node_id)?)),
-            Settling::Finalizing(goal) => Some(format!(
-                "{} to finalize height {goal} (it is at {})",
-                node.name(),
-                self.chain.final_height_of(self.nodes, node_id)
-            )),
-        }
     }
 }

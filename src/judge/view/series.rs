@@ -1,24 +1,22 @@
-//! Derives the values of every series from the records, and sums each series up.
+//! Derives the values of every series from the records, and keeps their statistics.
 //!
 //! The values themselves are not kept, so that a long run needs no more memory than a short one. An expectation and the
 //! HTML report take those of each record from [`View::new_points`].
 
 mod block_times;
+mod reports;
 
 use std::collections::BTreeMap;
 
-use trialnet_model::record::load::{Latencies, LoadPeriod};
+use trialnet_model::record::load::Latencies;
 use trialnet_model::record::{Phase, Record};
-use trialnet_model::series::{BuiltinSeries, Series, SeriesReport, Statistic, Statistics, round_to_digits};
-use trialnet_model::{Action, Ms, NodeName, Step};
+use trialnet_model::series::{BuiltinSeries, Statistic, Statistics};
+use trialnet_model::{Ms, NodeName};
 
 use self::block_times::{BlockTimes, Intervals};
 use crate::view::View;
-use crate::view::nodes::NodeId;
+use crate::view::nodes::{NodeId, NodeTrack};
 use crate::view::participation::key_holders;
-
-/// The significant digits of a reported statistic that is not a whole number. JSON holds that many exactly.
-const REPORTED_DIGITS: usize = 6;
 
 /// Identifies one series of one node, of one load or of the network. [`View::describe_series`] has its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -183,7 +181,7 @@ impl SeriesTracks {
     /// Adds the totals of every node that is a validator, or was one.
     fn add_participation(&mut self, view: &View) {
         for series in [BuiltinSeries::Proposed, BuiltinSeries::Signed] {
-            for node in view.nodes.ids_where(|_| true) {
+            for node in view.nodes.chain_nodes().iter().map(NodeTrack::id) {
                 let is_validator = view.chain.power(&view.nodes, node) > 0;
                 if let Some(count) = view.participation.count(series, node)
                     && (is_validator || count > 0)
@@ -240,65 +238,6 @@ impl View {
     #[must_use]
     pub fn new_points(&self) -> &[Point] {
         &self.series.new_points
-    }
-
-    /// Returns the name, the unit, the owner and the statistics so far of a series; `None` if the plan lacks it.
-    #[must_use]
-    pub fn describe_series(&self, id: SeriesId) -> Option<SeriesReport> {
-        let plan = self.run.plan();
-        let series = match id.kind {
-            SeriesKind::Builtin(series) => Series::Builtin(series),
-            SeriesKind::Metric(index) => Series::Metric((*plan.metrics().get(index)?).clone()),
-        };
-        let mut report = SeriesReport {
-            name: series.to_string(),
-            unit: series.unit(),
-            node: None,
-            load: self.load_of(id).map(|load| load.id.clone()),
-            statistics: BTreeMap::new(),
-        };
-        if let Owner::Node(node) = id.owner {
-            report.node = Some(self.nodes[node].name().clone());
-        }
-        if let Some(statistics) = self.series.statistics.get(&id) {
-            for &statistic in series.reported_statistics() {
-                if let Some(value) = statistics.get(statistic) {
-                    report.statistics.insert(statistic, round_for_report(value));
-                }
-            }
-        }
-        Some(report)
-    }
-
-    /// Returns the load that a series belongs to, if any.
-    fn load_of(&self, id: SeriesId) -> Option<&Load> {
-        match id.owner {
-            Owner::Load(step) if let Action::Load(load) = &self.run.plan().steps[step].action => Some(load),
-            _ => None,
-        }
-    }
-
-    /// Returns the statistics of all series. `periods` are those of the loads, which account for unread blocks and
-    /// failed transactions, and for the time after a load's last block.
-    pub(crate) fn series_reports(&self, periods: &[LoadPeriod]) -> Vec<SeriesReport> {
-        let ids = self.series.statistics.keys();
-        ids.filter_map(|id| self.series_report(*id, periods)).collect()
-    }
-
-    fn series_report(&self, id: SeriesId, periods: &[LoadPeriod]) -> Option<SeriesReport> {
-        // The rate of a ramp changes, so only its stages have meaningful statistics.
-        if self.load_of(id).is_some_and(|load| !load.ramp.is_empty()) {
-            return None;
-        }
-        let mut report = self.describe_series(id)?;
-        if id.kind == SeriesKind::Builtin(BuiltinSeries::Throughput) {
-            // A load's first period is its total.
-            let total = periods
-                .iter()
-                .find(|period| Some(&period.load) == report.load.as_ref())?;
-            report.statistics = [(Statistic::Mean, total.committed?)].into();
-        }
-        Some(report)
     }
 }
 

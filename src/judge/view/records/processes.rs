@@ -30,7 +30,7 @@ impl View {
                 let last = self.nodes[node].polls().last();
                 let was_observed = last.is_none_or(|last| now.since(last.sent) <= MAX_GAP);
                 self.nodes.process_mut(node).on_exited(now, was_observed);
-                // Such a node writes its latest blocks to disk only in a clean shutdown.
+                // A chain's definition may allow a crash to lose the latest blocks.
                 if *code != Some(0) && self.run.plan().network.may_lose_blocks() {
                     self.nodes.data_mut(node).lower_floor(now, 0);
                 }
@@ -64,7 +64,7 @@ impl View {
     }
 
     fn on_unrequested_exit(&mut self, node: NodeId, component: &str, exit: &str) {
-        // No other fault can target such a node, so nothing exempts its exit.
+        // Only link faults can target such a node, and they cause no exit.
         if self.nodes[node].is_started_by_fault() {
             self.change = Some(Change::UnexpectedExit(node));
             return;
