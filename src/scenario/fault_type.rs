@@ -18,8 +18,9 @@ use crate::validate::steps::timeline::Timeline;
 
 /// A fault's own TOML keys (all but the [`SharedKeys`]), with their validation and translation to backend actions.
 pub(crate) trait FaultTable {
-    /// Returns `Some` if the fault starts twins of its targets. They are added to the network before it starts.
-    fn twins(&self) -> Option<TwinRequest<'_>> {
+    /// Returns `Some` if the fault starts a double signer for each target. They are added to the network before it
+    /// starts.
+    fn double_signers(&self) -> Option<DoubleSignerRequest<'_>> {
         None
     }
     /// Validates the fault's own keys and translates them to [`Disruption`]s. Returns `None` if a problem was reported,
@@ -30,9 +31,9 @@ pub(crate) trait FaultTable {
     fn check(&self, _step: &FaultStep<'_>, _fault: &Fault, _out: &mut Reporter<'_>) {}
 }
 
-/// The settings of a fault's twins that must be known before the network starts.
-pub(crate) struct TwinRequest<'a> {
-    /// The twins' peers; `None` for those of their validators.
+/// The settings of a fault's double signers that must be known before the network starts.
+pub(crate) struct DoubleSignerRequest<'a> {
+    /// Their peers; `None` for those of their validators.
     pub(crate) peers: Option<&'a At<Selectors>>,
 }
 

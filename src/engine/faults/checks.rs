@@ -18,6 +18,7 @@ use super::FaultController;
 use super::desired::{DesiredNode, DesiredState, directions};
 use super::links::{connects, link_ids};
 use super::state::{ActiveFault, State};
+use super::twins::TwinCheck;
 use crate::probe::{
     DelayedLink, MIN_MEASURABLE_DELAY, ProbeFailure, Probed, SampleSize, VERIFY_TIMEOUT, count_trips, poll_probe,
 };
@@ -93,12 +94,7 @@ pub(super) enum NodeCheck {
     WritesDiscarded,
     /// The node's lookups have the fault's result if `true`, and otherwise do not.
     Dns(DnsFault, bool),
-    /// The node's twin runs with the node's key.
-    Twinned,
-    /// The node's twin has the node's key, but need not run.
-    TwinHasKey,
-    /// The node's twin has reached this height.
-    TwinCaughtUp(u64),
+    Twin(TwinCheck),
 }
 
 /// The occasion on which an active fault is checked. It determines how thorough and how intrusive the checks are.
@@ -214,12 +210,16 @@ impl<'a> ProbeChecks<'a> {
                     previous: without.node(node).clock,
                 });
             }
-            Disruption::Twin { refusal: Some(_), .. } => self.on(|_| is_injection, NodeCheck::TwinHasKey),
-            // The judge reports a twin that exits later.
-            Disruption::Twin { .. } => match self.fault.catch_up_goal {
-                Some(goal) => self.on(|_| occasion == Occasion::Final, NodeCheck::TwinCaughtUp(goal)),
-                None => self.on(|_| is_injection, NodeCheck::Twinned),
-            },
+            Disruption::Twin { .. } => {
+                let check = TwinCheck::of(self.fault);
+                // One check is enough, because the judge reports a later exit.
+                let is_due = if check.is_deferred() {
+                    occasion == Occasion::Final
+                } else {
+                    is_injection
+                };
+                self.on(|_| is_due, NodeCheck::Twin(check))
+            }
             Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
             | Disruption::Link(..)
             | Disruption::Halt(_) => return Vec::new(),
@@ -582,9 +582,7 @@ impl FaultController {
             }
             NodeCheck::WritesDiscarded => poll_probe(timeout, || prober.check_markers(node)).await,
             NodeCheck::Dns(fault, is_active) => poll_probe(timeout, || prober.check_dns(node, fault, *is_active)).await,
-            NodeCheck::TwinHasKey => self.verify_twin_key(node).await.map(|_| Vec::new()),
-            NodeCheck::Twinned => self.verify_twin(node).await,
-            NodeCheck::TwinCaughtUp(goal) => self.verify_twin_height(node, *goal, timeout).await,
+            NodeCheck::Twin(check) => self.check_twin(node, *check, timeout).await,
             NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
         }
     }

@@ -41,10 +41,44 @@ pub(super) async fn start_twin(
     prober.ops.nodes.control(&twin, ProcessOp::StartLeased).await
 }
 
+/// A property that a probe verifies on the twin of a validator.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TwinCheck {
+    /// The twin runs with the validator's key.
+    Runs,
+    /// The twin has the validator's key, but need not run.
+    HasKey,
+    /// The twin has reached this height.
+    HasReached(u64),
+}
+
+impl TwinCheck {
+    /// Returns the check that the twins of `fault` must pass next.
+    pub(super) fn of(fault: &ActiveFault) -> Self {
+        if fault.fault.expected_refusal().is_some() {
+            return Self::HasKey;
+        }
+        fault.catch_up_goal.map_or(Self::Runs, Self::HasReached)
+    }
+
+    /// Returns whether the check is due before the revert, and not after the injection.
+    pub(super) const fn is_deferred(self) -> bool {
+        matches!(self, Self::HasReached(_))
+    }
+}
+
 impl FaultController {
+    pub(super) async fn check_twin(&self, validator: &str, check: TwinCheck, timeout: Ms) -> Probed {
+        match check {
+            TwinCheck::Runs => self.verify_twin(validator).await,
+            TwinCheck::HasKey => self.verify_twin_key(validator).await.map(|_| Vec::new()),
+            TwinCheck::HasReached(goal) => self.verify_twin_height(validator, goal, timeout).await,
+        }
+    }
+
     /// Verifies that the twin of `validator` runs with the validator's key. A twin votes only once it has caught up, so
     /// this also waits for that, unless other faults separate it from a quorum.
-    pub(super) async fn verify_twin(&self, validator: &str) -> Probed {
+    async fn verify_twin(&self, validator: &str) -> Probed {
         let twin = Node::twin_name(validator);
         let goal = self.engine.query(|judge| judge.view().quorum_height()).await;
         self.prober
@@ -74,7 +108,7 @@ impl FaultController {
     }
 
     /// Verifies that the twin of `validator` has the validator's key files, and returns their number.
-    pub(super) async fn verify_twin_key(&self, validator: &str) -> Result<usize, ProbeFailure> {
+    async fn verify_twin_key(&self, validator: &str) -> Result<usize, ProbeFailure> {
         let twin = Node::twin_name(validator);
         let keys = self.key_digests(validator).await?;
         if keys.is_empty() || keys != self.key_digests(&twin).await? {
@@ -105,7 +139,7 @@ impl FaultController {
     }
 
     /// Verifies that the twin of `validator` has reached the height `goal`.
-    pub(super) async fn verify_twin_height(&self, validator: &str, goal: u64, timeout: Ms) -> Probed {
+    async fn verify_twin_height(&self, validator: &str, goal: u64, timeout: Ms) -> Probed {
         let twin = Node::twin_name(validator);
         let probe = || async {
             match self.prober.rpc[&twin].status().await {
@@ -143,9 +177,12 @@ impl FaultController {
 /// Returns whether `twin` is connected to a quorum of validators under `faults`.
 fn reaches_quorum<'a>(plan: &Plan, faults: impl Iterator<Item = &'a ActiveFault>, twin: &str) -> bool {
     let net = effects::net_of(plan, plan.network.consensus);
-    let effects_of =
-        |active: &ActiveFault| effects::effects_of(plan, &active.fault, &plan.node_indices::<Vec<_>>(&active.targets));
-    let sides = quorum::connected_components(&net, &faults.flat_map(effects_of).collect::<Vec<_>>());
+    let mut effects = Vec::new();
+    for active in faults {
+        let targets: Vec<usize> = plan.node_indices(&active.targets);
+        effects.extend(effects::effects_of(plan, &active.fault, &targets));
+    }
+    let sides = quorum::connected_components(&net, &effects);
     let side = sides
         .into_iter()
         .find(|side| plan.node_index(twin).is_some_and(|twin| side.contains(&twin)));

@@ -4,7 +4,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Definition;
 
 use super::prelude::*;
-use crate::fault_type::TwinRequest;
+use crate::fault_type::DoubleSignerRequest;
 use crate::validate::network::twins::{check_twin_targets, require_unsafe_double_sign};
 
 tables! {
@@ -31,8 +31,8 @@ inventory::submit!(FaultType {
 });
 
 impl FaultTable for Twin {
-    fn twins(&self) -> Option<TwinRequest<'_>> {
-        Some(TwinRequest {
+    fn double_signers(&self) -> Option<DoubleSignerRequest<'_>> {
+        Some(DoubleSignerRequest {
             peers: self.peers.as_ref(),
         })
     }

@@ -110,7 +110,9 @@ pub(super) fn prepare_fault_nodes(net: &mut CheckedNetwork, raw: &raw::Scenario,
     let faults: Vec<_> = steps.chain(schedule.map(|entry| &entry.fault.0)).flatten().collect();
     let mut twin_peers = Vec::new();
     for fault in faults {
-        let Some(request) = fault.table.twins() else { continue };
+        let Some(request) = fault.table.double_signers() else {
+            continue;
+        };
         let validators = twin_candidates(net, fault.shared.nodes.as_ref(), out);
         add_twins(net, &validators);
         if let Some(peers) = request.peers {

@@ -244,14 +244,11 @@ pub(super) fn resolve_targets(
         .map(|pick| pick.with(pick.as_str().to_owned()));
     let pick = pick.as_ref();
     let mut healthy = step.timeline.healthy_nodes();
-    healthy.retain(|node| {
-        !impact.starts_double_signers()
-            || step
-                .net
-                .plan
-                .double_signers()
-                .any(|(_, own)| own == *node && step.timeline.powers[own] > 0)
-    });
+    if impact.starts_double_signers() {
+        // A node cannot be added now, so only a validator for which one was prepared can be picked.
+        let prepared: Nodes = step.net.plan.double_signers().map(|(_, validator)| validator).collect();
+        healthy.retain(|node| prepared.contains(node) && step.timeline.powers[*node] > 0);
+    }
     let candidates = match nodes {
         Some(selectors) => {
             let selected = select_started(step.ctx, step.timeline, selectors, selectable, out)?;
@@ -471,9 +468,13 @@ fn require_running_fault_nodes(
     let stopped = nodes
         .iter()
         .find(|node| ctx.plan.is_started_by_fault(**node) && !timeline.may_run_in_fault(&ctx.net.name(**node)));
-    let Some(&node) = stopped.filter(|_| !ctx.may_have_rejected(&["twin"])) else {
+    let Some(&node) = stopped else {
         return Some(());
     };
+    // The step that would start the node may have an error of its own.
+    if ctx.may_have_rejected(&["twin"]) {
+        return Some(());
+    }
     let message = format!("`{}` is not running at this step", ctx.net.name(node));
     let help = "move this step between the `twin` step and its `heal`";
     out.reject(code::TWIN, span, message, "not running", help)
