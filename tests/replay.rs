@@ -19,7 +19,7 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_judge::Judge;
 use trialnet_model::verdict::Report;
 use trialnet_model::{BackendKind, Plan, env};
-use trialnet_report::run_dir::{PLAN, RECORDS};
+use trialnet_report::layout::{PLAN, RECORDS};
 use trialnet_scenario::Options;
 
 const SCENARIOS: &str = "scenarios";

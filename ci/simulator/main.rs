@@ -21,7 +21,8 @@ use trialnet_model::error::InfraError;
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
 use trialnet_model::record::process::NodeState;
 use trialnet_model::{BackendKind, Invariant, NodeName};
-use trialnet_report::run_dir::{LOGS, RunDir};
+use trialnet_report::layout::LOGS;
+use trialnet_report::run_dir::RunDir;
 use trialnet_rpc::endpoint::Endpoint;
 
 #[tokio::main(flavor = "current_thread")]

@@ -5,7 +5,7 @@ use std::error::Error;
 use trialnet_control::api::ControlError;
 use trialnet_model::error::{InfraError, with_causes};
 use trialnet_report::exit;
-use trialnet_report::run_dir::RunDirError;
+use trialnet_report::layout::RunDirError;
 use trialnet_report::ui::Ui;
 
 /// The result of a command: its exit code, or an error that has not been printed yet.

@@ -5,7 +5,7 @@ use std::path::Path;
 use futures::future::BoxFuture;
 use trialnet_model::record::Event;
 use trialnet_report::exit;
-use trialnet_report::run_dir::RunDirError;
+use trialnet_report::layout::RunDirError;
 use trialnet_run::RunOptions;
 use trialnet_search::{ScenarioRunner, SearchError, Trial, TrialOutcome};
 

@@ -13,7 +13,7 @@ use trialnet_model::record::Event;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Finding, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::{Action, Ms, Plan};
-use trialnet_report::run_dir::{REPLAY, SCENARIO};
+use trialnet_report::layout::{REPLAY, SCENARIO};
 use trialnet_report::{exit, finding, summary};
 use trialnet_scenario::script::{Draft, Script};
 use trialnet_scenario::{LoadedScenario, Options, RenderStyle, Severity};

@@ -20,11 +20,11 @@ use trialnet_template::Variables;
 
 use crate::access;
 use crate::backend::{NodeOps, ProcessOp};
+use crate::copy_files::copy_files;
 use crate::dispatcher::EngineHandle;
 use crate::network::RPC_TIMEOUT;
 use crate::prepare::RenderInputs;
 use crate::probe::poll_until;
-use crate::saved_state::copy_files;
 
 /// How many blocks the validator must add. A block is stored before it is executed.
 const BLOCKS: u64 = 2;

@@ -16,7 +16,6 @@ mod checks;
 mod desired;
 mod inject;
 mod latency;
-mod links;
 mod queue;
 mod recheck;
 mod revert;
@@ -40,7 +39,6 @@ use trialnet_model::{Network, NodeName, Plan};
 
 use self::apply::Injector;
 use self::changes::Changes;
-pub use self::links::all_links;
 pub(crate) use self::revert::RELEASE_TIMEOUT;
 pub use self::state::FaultSnapshot;
 use self::state::{ActiveFault, State};

@@ -16,6 +16,7 @@ mod closing;
 mod control;
 mod conversion;
 mod coordinator;
+mod copy_files;
 mod diagnostics;
 mod dispatcher;
 pub mod download;
@@ -25,8 +26,8 @@ mod faults;
 mod follow;
 mod ibc;
 mod init;
-mod inputs;
 mod inspect;
+mod links;
 mod logs;
 mod network;
 mod objects;
@@ -39,6 +40,7 @@ mod state_dir;
 mod steps;
 mod stopping;
 mod tx_results;
+mod tx_tracker;
 mod usage;
 
 use std::sync::Arc;
@@ -58,8 +60,9 @@ pub use crate::control::{AcceptedStep, Control, ControlOptions};
 use crate::coordinator::Coordinator;
 use crate::dispatcher::Dispatcher;
 use crate::driver::RunDriver;
-pub use crate::faults::{FaultSnapshot, all_links};
+pub use crate::faults::FaultSnapshot;
 pub use crate::inspect::{Inspector, NodeSnapshot};
+pub use crate::links::all_links;
 pub use crate::prepare::{node_requests, observer, render_upgrades};
 
 /// The inputs of a run.

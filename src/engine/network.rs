@@ -23,10 +23,10 @@ use crate::access;
 use crate::backend::NodeOps;
 use crate::dispatcher::EngineHandle;
 use crate::faults::FaultController;
-use crate::follow::txs::TxTracker;
 use crate::logs::{Logs, record_assertions};
 use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober, ServiceProbe};
+use crate::tx_tracker::TxTracker;
 
 /// The timeout of the engine's own RPC requests.
 pub(crate) const RPC_TIMEOUT: Ms = Ms::secs(5);

@@ -29,7 +29,7 @@ use trialnet_state::{Manifest, hash_copied_genesis};
 use trialnet_tasks::try_join_all;
 
 use crate::backend::{Deployer, Observer};
-use crate::faults::all_links;
+use crate::links::all_links;
 use crate::objects::ObjectVariables;
 
 /// The spec of a node after an upgrade, by node and upgrade ID. The ID [`INITIAL`] selects the original spec.

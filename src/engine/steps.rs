@@ -8,6 +8,7 @@ mod chaos;
 mod corrupt;
 mod failure;
 mod governance;
+pub(crate) mod inputs;
 mod leader;
 mod load;
 mod membership;

@@ -14,7 +14,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::quorum::holds_quorum;
 use trialnet_model::verdict::Class;
 
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::view::View;
 use crate::view::nodes::{NodeId, to_indices};
 

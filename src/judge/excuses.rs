@@ -19,10 +19,10 @@ use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{FaultState, Record, Sample};
 use trialnet_model::verdict::Class;
 
+use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::execution::find_failed_execution;
 use crate::excuses::restarts::find_late_restart;
 use crate::excuses::starvation::{Starvation, tolerable_delay};
-use crate::findings::{DraftFinding, Symptom};
 use crate::view::View;
 use crate::view::change::Change;
 use crate::view::faults::FaultId;

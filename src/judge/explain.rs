@@ -8,8 +8,9 @@ use trialnet_model::record::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{Class, ExcuseReport, Finding};
 
+use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::Cause;
-use crate::findings::{DraftFinding, FindingEntry, Symptom};
+use crate::findings::FindingEntry;
 use crate::text::join_list;
 use crate::view::View;
 use crate::view::nodes::polls::{MAX_GAP, describe_cause};

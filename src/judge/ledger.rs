@@ -8,8 +8,9 @@ use trialnet_model::{Invariant, Ms};
 
 use crate::check::CheckId;
 use crate::declared_failures::{DeclaredFailure, DeclaredFailures};
+use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::Excuse;
-use crate::findings::{DraftFinding, FindingEntry, Findings, Symptom};
+use crate::findings::{FindingEntry, Findings};
 use crate::view::View;
 use crate::view::exemptions::Exemption;
 use crate::view::nodes::NodeId;

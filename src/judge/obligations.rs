@@ -8,7 +8,8 @@ use trialnet_model::{Invariant, Ms};
 
 use crate::check::CheckId;
 use crate::declared_quorum::describe_waiver;
-use crate::findings::{DraftFinding, FindingEntry};
+use crate::draft::DraftFinding;
+use crate::findings::FindingEntry;
 use crate::ledger::{Ledger, Subject, Tally};
 use crate::view::View;
 use crate::view::exemptions::Exemption;

@@ -11,13 +11,14 @@ use trialnet_model::verdict::{
 use trialnet_model::{Action, Condition, Ms, STORED_FORMAT, Step};
 
 use crate::Judge;
+use crate::draft::DraftFinding;
 use crate::expect::StepOutcome;
+use crate::expect::step_text::step_title;
 use crate::explain::rank_findings;
-use crate::findings::{DraftFinding, FindingEntry};
-use crate::step_title::step_title;
+use crate::findings::FindingEntry;
+use crate::load::LoadView;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
-use crate::view::load::rates::LoadView;
 use crate::view::nodes::NodeId;
 
 impl Judge {

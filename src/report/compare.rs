@@ -16,7 +16,7 @@ use trialnet_model::{Ms, count};
 
 use self::measurement::{Measurement, Spread};
 pub use self::threshold::{Threshold, ThresholdResult};
-use crate::run_dir::{PLAN, RunDirError};
+use crate::layout::{PLAN, RunDirError};
 use crate::stored_run::StoredRun;
 use crate::text::keyword;
 use crate::{finding, html, suite};

@@ -24,8 +24,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::page::collector::Collector;
 use super::page::{Document, html};
+use crate::layout::RunDirError;
 use crate::logs::{LogIndex, MAX_REPORT_BYTES};
-use crate::run_dir::RunDirError;
 use crate::stored_run::{RunProgress, StoredRun};
 
 /// Interval at which the live report server checks the run directory for new records.

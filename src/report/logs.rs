@@ -3,7 +3,6 @@
 
 mod format;
 pub(crate) mod notable;
-pub(crate) mod quotes;
 #[cfg(test)]
 pub(crate) mod tests;
 mod times;

@@ -19,8 +19,8 @@ use serde::Serialize;
 use serde_json::json;
 use trialnet_model::definition::Definition;
 
+use crate::layout::{LOGS, RunDirError};
 use crate::logs::{LogIndex, MAX_REPORT_BYTES};
-use crate::run_dir::{LOGS, RunDirError};
 use crate::stored_run::{RunProgress, StoredRun};
 
 /// The report's file name in the run directory.

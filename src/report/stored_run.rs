@@ -12,7 +12,7 @@ use trialnet_model::stored::{self, Format, ReadError};
 use trialnet_model::verdict::Report;
 use trialnet_model::{Plan, ScenarioPlan, json};
 
-use crate::run_dir::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT, network_path};
+use crate::layout::{PLAN, RECORDS, RunDirError, SCENARIO, VERDICT, network_path};
 
 /// Maximum length of a record, in bytes.
 const MAX_LINE_BYTES: usize = 16 * 1024 * 1024;

@@ -11,8 +11,9 @@ use trialnet_model::duration::format_seconds;
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Ms, ScenarioPlan, count};
 
+use crate::layout::JUNIT;
 use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
-use crate::run_dir::{JUNIT, short_path, write_atomically};
+use crate::run_dir::{short_path, write_atomically};
 use crate::summary::{Layout, SCREEN_LINES, details, duration_ms};
 use crate::text::{prefixed, wrap};
 use crate::ui::annotation::Annotation;

@@ -12,7 +12,8 @@ use trialnet_model::{Ms, Plan, ScenarioPlan};
 
 pub use self::events::describe_event;
 use crate::finding;
-use crate::run_dir::{is_network_path, relative_path};
+use crate::layout::is_network_path;
+use crate::run_dir::relative_path;
 use crate::state::RunState;
 use crate::step_lines::{StepLines, heading};
 use crate::summary::{Layout, summary};

@@ -24,7 +24,7 @@ use trialnet_model::plan::secrets::{self, Secrets};
 use trialnet_model::record::{Event, Record, json_line};
 use trialnet_model::{Ms, ScenarioPlan};
 use trialnet_report::exit;
-use trialnet_report::run_dir::RunDirError;
+use trialnet_report::layout::RunDirError;
 use trialnet_scenario::script::to_session;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
 use trialnet_tasks as tasks;

@@ -8,7 +8,8 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{Event, Record};
 use trialnet_model::verdict::{Class, Finding, Report};
-use trialnet_report::run_dir::{RunDir, RunDirError};
+use trialnet_report::layout::RunDirError;
+use trialnet_report::run_dir::RunDir;
 
 /// Stores events in the run directory and tracks write errors.
 pub(crate) struct EventStore {

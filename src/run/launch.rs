@@ -18,7 +18,8 @@ use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::Report;
 use trialnet_model::{KeySecret, ScenarioPlan, env};
-use trialnet_report::run_dir::{RunDir, RunDirError, default_path, network_path};
+use trialnet_report::layout::{RunDirError, network_path};
+use trialnet_report::run_dir::{RunDir, default_path};
 use trialnet_scenario::LoadedScenario;
 use trialnet_state::Manifest;
 

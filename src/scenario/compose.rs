@@ -17,15 +17,14 @@ use std::path::Path;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-
-use self::params::Assignments;
 use trialnet_chain::ChainSet;
 
+use self::params::Assignments;
 use crate::diag::Problem;
+use crate::names::{MAX_SCENARIO_NAME, suggest_name};
 use crate::paths::make_paths_absolute;
 use crate::raw::{self, Case};
 use crate::source::Source;
-use crate::validate::values::{MAX_SCENARIO_NAME, suggest_name};
 
 /// How the relative paths in a scenario and its base files are read.
 #[derive(Clone, Copy, PartialEq, Eq)]

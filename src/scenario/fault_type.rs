@@ -1,4 +1,4 @@
-//! The registry of the language's faults, and the interface that each module in [`crate::faults`] implements.
+//! The registry of the language's faults, and the interface that each module in [`crate::validate::faults`] implements.
 
 use std::collections::BTreeMap;
 use std::fmt;

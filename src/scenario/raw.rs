@@ -1,6 +1,6 @@
 //! The unvalidated scenario file: tables of optional values with their source spans.
 //!
-//! These types, and those in [`crate::faults`], are the single definition of the language's keys. The parser, the key
+//! These types, and those in [`crate::validate::faults`], are the single definition of the language's keys. The parser, the key
 //! lists in diagnostics and the JSON schema are generated from them. Parsing continues after an error: an invalid value
 //! leaves its field empty and reports a problem, so the rest of the file is still checked. Serde is not used because it
 //! stops at the first error.

@@ -9,6 +9,7 @@ mod completeness;
 mod component;
 mod differing;
 mod explore;
+pub(crate) mod faults;
 mod format;
 mod needs;
 pub(crate) mod network;

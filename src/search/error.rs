@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use tokio::task::JoinError;
-use trialnet_report::run_dir::RunDirError;
+use trialnet_report::layout::RunDirError;
 
 pub(crate) type Result<T> = std::result::Result<T, SearchError>;
 

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::Report;
-use trialnet_report::run_dir::RunDirError;
+use trialnet_report::layout::RunDirError;
 use trialnet_scenario::LoadedScenario;
 use trialnet_tasks as tasks;
 

@@ -24,9 +24,10 @@ use serde_json::json;
 use trialnet_model::definition::query::{BlockQuery, BuiltinClient, Operation, Queries, Query, Request};
 use trialnet_model::record::Event;
 use trialnet_model::{BackendKind, Ms};
+use trialnet_report::layout;
+use trialnet_report::page;
 use trialnet_report::run_dir::RunDir;
 use trialnet_report::stored_run::StoredRun;
-use trialnet_report::{page, run_dir};
 use trialnet_rpc::{Client, ClientFactory, CometClient, EthClient, Rpc};
 use trialnet_scenario::RenderStyle;
 
@@ -240,7 +241,7 @@ fn run_dirs() {
     let (plan, text, _) = trials::example();
     drop(RunDir::create(dir.path(), &plan, &text).unwrap());
     let read = AssertUnwindSafe(|records: &[u8]| {
-        std::fs::write(dir.path().join(run_dir::RECORDS), records).unwrap();
+        std::fs::write(dir.path().join(layout::RECORDS), records).unwrap();
         let _unreadable = StoredRun::open(dir.path()).and_then(|run| run.judge()).is_ok();
         let _unreadable = page::page(dir.path()).is_ok();
     });
@@ -472,7 +473,7 @@ fn mutated_run_directories_never_panic() {
     }
     drop(run_dir);
     let read = |file: &str| std::fs::read(intact.join(file)).unwrap();
-    let (plan, records) = (read(run_dir::PLAN), read(run_dir::RECORDS));
+    let (plan, records) = (read(layout::PLAN), read(layout::RECORDS));
     let mut judged = 0;
     for seed in seeds(60, 1200) {
         let mut dice = SeededRng::new(seed);
@@ -485,7 +486,7 @@ fn mutated_run_directories_never_panic() {
         } else {
             [plan.clone(), mutate_bytes(&records, &mut dice)]
         };
-        for (name, text) in [run_dir::PLAN, run_dir::RECORDS].iter().zip(&texts) {
+        for (name, text) in [layout::PLAN, layout::RECORDS].iter().zip(&texts) {
             std::fs::write(path.join(name), text).unwrap();
         }
         assert_handles(&format!("run directory {seed}"), &texts[usize::from(!in_plan)], || {
@@ -506,7 +507,7 @@ fn an_oversized_record_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (plan, text, _) = trials::example();
     drop(RunDir::create(&dir.path().join("run"), &plan, &text).unwrap());
-    let file = std::fs::File::create(dir.path().join("run").join(run_dir::RECORDS)).unwrap();
+    let file = std::fs::File::create(dir.path().join("run").join(layout::RECORDS)).unwrap();
     // A sparse file, which uses no disk space.
     file.set_len(64 << 30).unwrap();
     let started = Instant::now();

@@ -34,7 +34,7 @@ fn product_sources() -> Vec<(String, String)> {
     let mut sources = read_files("src", &["rs"]);
     sources.retain(|(name, _)| !name.contains("tests"));
     for (_, text) in &mut sources {
-        text.truncate(text.find("#[cfg(test)]\nmod tests").unwrap_or(text.len()));
+        text.truncate(text.find("#[cfg(test)]\nmod tests {").unwrap_or(text.len()));
     }
     sources
 }

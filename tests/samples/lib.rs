@@ -17,28 +17,43 @@ use trialnet_scenario::{Options, load_all_text};
 
 pub use self::rendering::{addresses, render, set_tx_steps};
 
-/// Returns a network without nodes that has the definition and the default settings of a built-in `chain`.
+/// Returns a network without nodes that has the definition and the default settings of `chain`.
 ///
 /// # Panics
 /// If the chain's definition file is invalid.
 #[must_use]
-pub fn empty_network(chain: &dyn Chain) -> Network {
+pub fn empty_network(chain: &'static dyn Chain) -> Network {
     // Property tests build many plans.
     static NETWORKS: Mutex<BTreeMap<&str, Network>> = Mutex::new(BTreeMap::new());
     let name = chain.info().name;
     lock(&NETWORKS)
         .entry(name)
-        .or_insert_with(|| read_defaults(name))
+        .or_insert_with(|| read_defaults(chain))
         .clone()
 }
 
 /// Validates the smallest scenario for a chain, because only validation reads definition files.
-fn read_defaults(chain: &str) -> Network {
-    let text = format!("format = 2\n[network]\nchain = \"{chain}\"\nvalidators = 1\n[[steps]]\nwait = \"1s\"");
+fn read_defaults(chain: &'static dyn Chain) -> Network {
+    let info = chain.info();
+    let name = info.name;
+    if info.definition_file.is_none() {
+        return Network {
+            chain: name.to_owned(),
+            version: info.default_version.to_owned(),
+            block_time: Ms::secs(1),
+            initial_height: Some(1),
+            ..Network::default()
+        };
+    }
+    let mut chains = BUILTIN.clone();
+    if chains.get(name).is_none() {
+        chains.add(chain);
+    }
+    let text = format!("format = 2\n[network]\nchain = \"{name}\"\nvalidators = 1\n[[steps]]\nwait = \"1s\"");
     let options = Options {
         seed: Some(1),
         backend: BackendKind::Local,
-        chains: &BUILTIN,
+        chains: Box::leak(Box::new(chains)),
     };
     let mut runs = load_all_text("sample", &text, &options).unwrap_or_else(|problems| panic!("{problems}"));
     let network = runs.remove(0).plan.into_first().network;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use trialnet_model::verdict::Report;
 use trialnet_report::exit;
-use trialnet_report::run_dir::{SCENARIO, VERDICT};
+use trialnet_report::layout::{SCENARIO, VERDICT};
 use trialnet_report::stored_run::StoredRun;
 use trialnet_report::summary::{Layout, summary};
 use trialnet_report::ui::{Ui, paint};

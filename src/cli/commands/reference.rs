@@ -8,7 +8,8 @@ use clap::{Args, CommandFactory, ValueHint};
 use trialnet_chains::Registry;
 use trialnet_model::error::with_causes;
 use trialnet_report::exit;
-use trialnet_report::run_dir::{HOME, RunDirError, create_git_ignored};
+use trialnet_report::layout::RunDirError;
+use trialnet_report::run_dir::{HOME, create_git_ignored};
 use trialnet_report::ui::{Ui, paint};
 
 use super::context::print_json;

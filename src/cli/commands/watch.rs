@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
 use trialnet_control::RunHandle;
-use trialnet_report::run_dir::{RunDirError, relative_path};
+use trialnet_report::layout::RunDirError;
+use trialnet_report::run_dir::relative_path;
 use trialnet_report::stored_run::{RunProgress, StoredRun};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{exit, live, page};

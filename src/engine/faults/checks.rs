@@ -16,9 +16,9 @@ use trialnet_tasks::try_join_all;
 
 use super::FaultController;
 use super::desired::{DesiredNode, DesiredState, directions};
-use super::links::{connects, link_ids};
 use super::state::{ActiveFault, State};
 use super::twins::TwinCheck;
+use crate::links::{connects, link_ids};
 use crate::probe::{
     DelayedLink, MIN_MEASURABLE_DELAY, ProbeFailure, Probed, SampleSize, VERIFY_TIMEOUT, count_trips, poll_probe,
 };

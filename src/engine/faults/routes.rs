@@ -16,8 +16,8 @@ use trialnet_model::{Fault, Ms, NodeName, Plan, SyncMode};
 use super::FaultController;
 use super::checks::probes_streams;
 use super::desired::{DesiredNode, DesiredState, directions};
-use super::links::{all_links, connects};
 use super::state::{ActiveFault, State};
+use crate::links::{all_links, connects};
 use crate::probe::{ProbeFailure, Prober, VERIFY_TIMEOUT};
 
 /// How long to wait for the nodes to connect through a link's proxy. A fault can be injected before they have

@@ -10,8 +10,8 @@ use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, Ms, NodeName, Plan, Start};
 
 use super::desired::{DesiredRunState, DesiredState};
-use super::links::link_ids;
 use super::queue::{Queues, Resource, Ticket};
+use crate::links::link_ids;
 
 /// An active fault at one moment.
 #[derive(Clone, Debug)]

@@ -12,9 +12,9 @@ use trialnet_model::{Ms, Node, NodeName, Plan, quorum};
 use super::FaultController;
 use super::state::ActiveFault;
 use crate::backend::ProcessOp;
+use crate::copy_files::copy_files;
 use crate::dispatcher::EngineHandle;
 use crate::probe::{ProbeFailure, Probed, Prober, poll_probe, poll_until};
-use crate::saved_state::copy_files;
 
 /// The name of the snapshot of a twin's home from before its first start. It cannot collide with a step ID.
 const INITIAL_HOME: &str = "[twin]";

@@ -19,10 +19,10 @@ use trialnet_tasks::join_all;
 use super::results::{
     has_run_since, is_harmless_repeat, is_listed, lists, record_results, record_sampled_results, to_result,
 };
-use super::txs::Commit;
 use crate::network::Network;
 use crate::probe::poll_until;
 use crate::tx_results::{LOOKUP_TIMEOUT, read_final_height};
+use crate::tx_tracker::Commit;
 
 /// Looks up every commit that `node` has reported and a sample of the others, unless the node has exited. Records the
 /// results of each step.

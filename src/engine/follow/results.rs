@@ -8,9 +8,9 @@ use trialnet_model::record::tx::TxResult;
 use trialnet_model::sync::lock;
 use trialnet_rpc::{BlockTxs, Committed, Rpc};
 
-use super::txs::Commit;
 use crate::network::Network;
 use crate::tx_results::{digest, is_final};
+use crate::tx_tracker::Commit;
 
 /// How many commits of each kind a node is asked for: the newest, evenly spaced older ones, and failed ones.
 const SAMPLE_SIZE: usize = 10;

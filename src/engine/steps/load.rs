@@ -27,8 +27,8 @@ use self::follow_up::StartedLoad;
 use super::workload::CheckedLoad;
 use crate::follow::debts::wait_for_commits;
 use crate::follow::load_txs::LoadSample;
-use crate::inputs::send_generated_load;
 use crate::network::Network;
+use crate::steps::inputs::send_generated_load;
 use crate::tx_results::{is_malformed, report_if_malformed};
 
 /// How late a transaction may be sent. A later one is skipped, so that a slow period is not followed by a flood.

@@ -14,9 +14,9 @@ use trialnet_template::TemplateError;
 use super::attempts::record_attempts;
 use super::failure::StepFailure;
 use crate::environment::Environment;
-use crate::inputs::run_operation;
 use crate::logs::record_assertions;
 use crate::network::Network;
+use crate::steps::inputs::run_operation;
 
 /// Runs commands on the host or in a node, and saves their output.
 pub(super) struct Commands {

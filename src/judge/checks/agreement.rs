@@ -25,7 +25,7 @@ use crate::checks::agreement::audit::{Audit, first_height};
 use crate::checks::agreement::facts::{Fact, Facts};
 use crate::checks::agreement::versions::Versions;
 use crate::declared_failures::DeclaredFailure;
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::Obligations;
 use crate::view::View;

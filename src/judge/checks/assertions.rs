@@ -7,7 +7,7 @@ use trialnet_model::record::Record;
 use trialnet_model::record::assertions::{FAILED, INVALID, OUTDATED_SDK, PATTERNS};
 
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;

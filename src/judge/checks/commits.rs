@@ -13,7 +13,7 @@ use trialnet_model::record::tx::UncommittedTx;
 use trialnet_model::{Action, Condition, Invariant, Load, Ms, Step, abbreviate};
 
 use crate::check::{Check, CheckId};
-use crate::findings::{DraftFinding, Symptom};
+use crate::draft::{DraftFinding, Symptom};
 use crate::ledger::{Ledger, Subject};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;

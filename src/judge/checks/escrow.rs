@@ -8,7 +8,7 @@ use trialnet_model::plan::ibc::{ChannelEscrow, EscrowedToken};
 use trialnet_model::record::Record;
 
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;

@@ -14,7 +14,7 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Capability, Condition, Invariant, LogPattern, Ms, Window};
 
 use crate::check::{Check, CheckId};
-use crate::findings::{DraftFinding, Symptom};
+use crate::draft::{DraftFinding, Symptom};
 use crate::ledger::Ledger;
 use crate::obligations::Obligations;
 use crate::view::View;

@@ -6,7 +6,7 @@ use trialnet_model::record::{FaultState, Record};
 
 use crate::check::{Check, CheckId};
 use crate::checks::recovery::hung_at_start_draft;
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligations, whole_network};
 use crate::view::View;

@@ -11,7 +11,7 @@ use trialnet_model::{Invariant, Ms};
 
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::Obligations;
 use crate::view::View;

@@ -10,7 +10,7 @@ use trialnet_model::record::Record;
 use trialnet_model::record::input::InputEvent;
 
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;

@@ -8,8 +8,8 @@ use trialnet_model::{Invariant, Ms, count};
 
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
+use crate::draft::{DraftFinding, Symptom};
 use crate::effects::block_time_under_delay;
-use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::Obligations;
 use crate::view::View;

@@ -7,7 +7,7 @@ use trialnet_model::codes::InfraCode;
 use trialnet_model::record::{FaultState, Record};
 
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;

@@ -7,12 +7,12 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Load, Ms, Step};
 
 use crate::check::{Check, CheckId};
-use crate::findings::{DraftFinding, Symptom};
+use crate::draft::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger, Subject};
+use crate::load::LoadView;
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 use crate::view::load::LoadOutcome;
-use crate::view::load::rates::LoadView;
 
 const LOAD: CheckId = CheckId::Mandatory("load");
 

@@ -1,13 +1,12 @@
 //! `minority`: nodes that are certainly cut off from a quorum commit no blocks.
 
-use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, Sample};
 use trialnet_model::{Invariant, Ms};
 
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
 use crate::effects::in_flight_blocks;
-use crate::findings::DraftFinding;
+use crate::expect::halts::growth_draft;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::Obligations;
 use crate::view::View;
@@ -71,27 +70,4 @@ impl Minority {
             .find(|other| other.code == draft.code && other.node == draft.node);
         draft.in_step(earlier.and_then(|earlier| earlier.step)).into()
     }
-}
-
-/// Builds the finding for a node that committed blocks although it was cut off from a quorum.
-pub(crate) fn growth_draft(view: &View, node: NodeId, height: u64, base: u64, sent: Ms) -> DraftFinding {
-    let limit = base.saturating_add(in_flight_blocks(view.chain.net()));
-    let (code, reason) = if view.quorum.safety().halted {
-        (
-            FindingCode::SafetyGrewWithoutQuorum,
-            "no connected group of nodes has a quorum",
-        )
-    } else {
-        (FindingCode::SafetyMinorityGrowth, "the node is cut off from a quorum")
-    };
-    let what = if view.chain.net().consensus.builds_without_quorum() {
-        "finalized height"
-    } else {
-        "height"
-    };
-    let expected = format!("no {what} above {limit} while {reason}: the chain was at {base} when quorum was lost");
-    let observed = format!("{what} {height}; {}", view.nodes.describe_heights());
-    let mut draft = DraftFinding::new(code, sent, expected, observed);
-    draft.depends_on.clone_from(&view.quorum.safety().set);
-    draft.on_node(node).at_height(height)
 }

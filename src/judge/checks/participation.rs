@@ -9,7 +9,7 @@ use trialnet_model::record::{Phase, Record};
 use trialnet_model::{Invariant, Ms, count};
 
 use crate::check::{Check, CheckId};
-use crate::findings::{DraftFinding, Symptom};
+use crate::draft::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;

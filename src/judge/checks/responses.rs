@@ -9,7 +9,7 @@ use trialnet_model::record::{Record, RpcFailure, Sample};
 use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;

@@ -9,7 +9,7 @@ use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{Capability, Invariant, Ms};
 
 use crate::check::{Check, CheckId};
-use crate::findings::{DraftFinding, Symptom};
+use crate::draft::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;

@@ -12,7 +12,7 @@ use trialnet_model::{Invariant, Ms};
 
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, whole_network};
 use crate::view::View;

@@ -4,7 +4,6 @@
 mod assumptions;
 mod failures;
 
-use trialnet_model::Step;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, StepState};
 use trialnet_model::verdict::Class;
@@ -12,10 +11,10 @@ use trialnet_model::verdict::Class;
 use self::assumptions::{mismatch_draft, outage_draft};
 use self::failures::{find_failure_of_first_block, step_failure, upgrade_failure};
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
+use crate::expect::step_text::unfinished_step_draft;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations, whole_network};
-use crate::step_title::step_title;
 use crate::view::View;
 use crate::view::change::Change;
 use crate::view::steps::has_expectation;
@@ -111,14 +110,4 @@ impl Check for Steps {
         };
         vec![Obligations::new(CheckId::STEPS, obligations)]
     }
-}
-
-/// Returns the finding for a step that has not begun or not ended.
-pub(crate) fn unfinished_step_draft(view: &View, step: &Step) -> DraftFinding {
-    let expected = format!("step {} ({}) completes", step.index + 1, step_title(step));
-    let (since, observed) = match view.steps[step.index].began() {
-        Some(at) => (at, "the step did not finish"),
-        None => (view.run.now(), "the step never started"),
-    };
-    DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed).in_step(step.index)
 }

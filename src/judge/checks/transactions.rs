@@ -7,7 +7,7 @@ use trialnet_model::record::Record;
 use trialnet_model::{Action, Condition};
 
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;

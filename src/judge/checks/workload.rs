@@ -8,7 +8,7 @@ use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Subm
 use trialnet_model::{NodeName, count};
 
 use crate::check::{Check, CheckId};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;

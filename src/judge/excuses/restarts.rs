@@ -7,8 +7,8 @@ use trialnet_model::Ms;
 use trialnet_model::codes::Dependency;
 use trialnet_model::duration::format_duration;
 
+use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::{Cause, Excuse};
-use crate::findings::{DraftFinding, Symptom};
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;

@@ -11,8 +11,8 @@ use trialnet_model::codes::Dependency;
 use trialnet_model::duration::format_duration;
 use trialnet_model::record::{CpuWait, NodeEvent, Record};
 
+use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::{Cause, Excuse};
-use crate::findings::{DraftFinding, Symptom};
 use crate::view::View;
 use crate::view::nodes::NodeId;
 

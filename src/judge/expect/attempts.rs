@@ -11,10 +11,10 @@ use trialnet_model::record::reading::Predicate;
 use trialnet_model::{Expect, Window};
 
 use crate::condition_state::ConditionState;
+use crate::draft::Symptom;
 use crate::expect::define::define;
 use crate::expect::rule::Decision;
 use crate::expect::window::{Missing, Observation, Source};
-use crate::findings::Symptom;
 use crate::ledger::Subject;
 use crate::view::View;
 use crate::view::nodes::polls::MAX_GAP;

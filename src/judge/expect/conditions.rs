@@ -8,6 +8,7 @@ use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Condition, Expect, ExpectScope, LogPattern, Ms, NodeName, Window};
 
 use crate::condition_state::ConditionState;
+use crate::draft::{DraftFinding, Symptom};
 use crate::expect::balances::Balances;
 use crate::expect::checked_nodes::checked_nodes;
 use crate::expect::define::define;
@@ -18,7 +19,6 @@ use crate::expect::readings::{Occurrence, Readings, predicate_of, tested_at_end}
 use crate::expect::rule::Decision;
 use crate::expect::series::SeriesFeed;
 use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, met_after_fault};
-use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::Subject;
 use crate::text::join_list;
 use crate::view::View;

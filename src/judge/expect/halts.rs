@@ -5,14 +5,17 @@ use trialnet_model::duration::format_duration;
 use trialnet_model::record::Record;
 use trialnet_model::{Condition, FaultDuration, Ms, Window};
 
-use crate::checks::minority::growth_draft;
+use crate::draft::DraftFinding;
+use crate::draft::Symptom;
+use crate::effects::in_flight_blocks;
 use crate::expect::define::define;
 use crate::expect::rule::{Decision, Rule};
-use crate::findings::{Findings, Symptom};
+use crate::findings::Findings;
 use crate::text::join_list;
 use crate::view::View;
 use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;
+use crate::view::nodes::NodeId;
 use crate::view::nodes::polls::MAX_GAP;
 use crate::view::quorum::HaltBaseline;
 
@@ -253,4 +256,27 @@ fn is_revert_expected(view: &View, tracked: &FaultTrack) -> bool {
     view.steps
         .running_actions(&view.run)
         .any(|action| tracked.is_ended_by(action, view.run.plan()))
+}
+
+/// Builds the finding for a node that committed blocks although it was cut off from a quorum.
+pub(crate) fn growth_draft(view: &View, node: NodeId, height: u64, base: u64, sent: Ms) -> DraftFinding {
+    let limit = base.saturating_add(in_flight_blocks(view.chain.net()));
+    let (code, reason) = if view.quorum.safety().halted {
+        (
+            FindingCode::SafetyGrewWithoutQuorum,
+            "no connected group of nodes has a quorum",
+        )
+    } else {
+        (FindingCode::SafetyMinorityGrowth, "the node is cut off from a quorum")
+    };
+    let what = if view.chain.net().consensus.builds_without_quorum() {
+        "finalized height"
+    } else {
+        "height"
+    };
+    let expected = format!("no {what} above {limit} while {reason}: the chain was at {base} when quorum was lost");
+    let observed = format!("{what} {height}; {}", view.nodes.describe_heights());
+    let mut draft = DraftFinding::new(code, sent, expected, observed);
+    draft.depends_on.clone_from(&view.quorum.safety().set);
+    draft.on_node(node).at_height(height)
 }

@@ -5,12 +5,13 @@ use trialnet_model::record::Record;
 use trialnet_model::record::load::{Latencies, Limit, LoadGoal, format_rate};
 use trialnet_model::{Condition, Ms};
 
+use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::starvation::Starvation;
 use crate::expect::define::define;
 use crate::expect::rule::{Decision, Rule};
-use crate::findings::{DraftFinding, Findings, Symptom};
+use crate::findings::Findings;
+use crate::load::LoadView;
 use crate::view::View;
-use crate::view::load::rates::LoadView;
 use crate::view::load::read_timeout;
 
 #[derive(Clone, Debug)]

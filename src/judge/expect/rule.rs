@@ -4,7 +4,8 @@ use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 
-use crate::findings::{DraftFinding, Findings, Symptom};
+use crate::draft::{DraftFinding, Symptom};
+use crate::findings::Findings;
 use crate::ledger::Subject;
 use crate::view::View;
 use crate::view::nodes::NodeId;

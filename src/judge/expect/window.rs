@@ -17,8 +17,9 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Invariant, Ms, Window};
 
 use crate::condition_state::ConditionState;
+use crate::draft::{DraftFinding, Symptom};
 use crate::expect::rule::{Decision, Rule};
-use crate::findings::{DraftFinding, Findings, Symptom};
+use crate::findings::Findings;
 use crate::ledger::Subject;
 use crate::view::View;
 use crate::view::faults::track::FaultTrack;

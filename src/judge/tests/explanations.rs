@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::check::CheckId;
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::Ledger;
 
 /// Records that a step has failed with an error.

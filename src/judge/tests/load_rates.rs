@@ -3,7 +3,7 @@
 use trialnet_model::record::load::{BlockResults, Limit, LoadCounts, LoadPeriod};
 
 use super::*;
-use crate::view::load::rates::LoadView;
+use crate::load::LoadView;
 
 pub(super) const UNKNOWN: BlockResults = BlockResults {
     is_unknown: true,

@@ -3,7 +3,7 @@
 use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Submission, Tokens, WorkloadEvent};
 
 use super::*;
-use crate::view::load::rates::LoadView;
+use crate::load::LoadView;
 
 const FIRST: Operation = Operation {
     client: 0,

@@ -1,11 +1,6 @@
 //! Tracks how many transactions each `load` step has sent, and how many the chain has accepted and committed.
 
-mod commits;
-mod goals;
-mod limits;
-mod periods;
-mod ramp;
-pub(crate) mod rates;
+pub(crate) mod commits;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -46,23 +41,23 @@ pub(crate) enum LoadOutcome {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LoadTrack {
     /// The load's totals at each time at which they were recorded.
-    counts: Vec<(Ms, LoadCounts)>,
+    pub(crate) counts: Vec<(Ms, LoadCounts)>,
     /// When a transaction was last not accepted, and why.
-    last_error: Option<(Ms, String)>,
+    pub(crate) last_error: Option<(Ms, String)>,
     /// The blocks that were read, in order.
-    blocks: Vec<Block>,
+    pub(crate) blocks: Vec<Block>,
     /// The results of the tracked transactions, by height.
     sample_results: BTreeMap<u64, SampleResults>,
     /// For the recent blocks: the commit time, and how long the uncommitted transactions had waited by then.
-    waiting: VecDeque<(Ms, Latencies)>,
+    pub(crate) waiting: VecDeque<(Ms, Latencies)>,
     /// The height of the last of `blocks`.
-    read_height: u64,
+    pub(crate) read_height: u64,
     /// The number of transactions in `blocks`, including failed ones.
-    included: u64,
+    pub(crate) included: u64,
     /// The number of transactions whose commit trialnet watched for, whether or not they were committed.
     tracked: usize,
     /// The commit latencies of the tracked transactions.
-    sample_latencies: Vec<Ms>,
+    pub(crate) sample_latencies: Vec<Ms>,
     /// How many committed transactions were found again at the end of the run; `None` if they were not looked up.
     confirmed: Option<u64>,
 }
@@ -73,7 +68,7 @@ impl LoadTrack {
     }
 
     /// Returns the latest totals; `None` before the first record.
-    fn totals(&self) -> Option<&LoadCounts> {
+    pub(crate) fn totals(&self) -> Option<&LoadCounts> {
         self.counts.last().map(|(_, counts)| counts)
     }
 
@@ -154,7 +149,7 @@ impl LoadTrack {
 
     /// Checks at the end of the run that some accepted transactions were committed, and that the last ones did not
     /// fail. `is_failing` says whether the last tracked ones failed, and `is_read` whether all blocks were read.
-    fn check_commits(&self, plan: &Plan, is_failing: bool, is_read: bool) -> LoadOutcome {
+    pub(crate) fn check_commits(&self, plan: &Plan, is_failing: bool, is_read: bool) -> LoadOutcome {
         let committed = "some of the load's transactions are committed";
         let succeeding = "the load's transactions keep succeeding";
         let has_tracked_commit = !self.sample_latencies.is_empty();

@@ -11,7 +11,7 @@ use trialnet_model::{Ms, NodeName, Plan, count};
 
 use super::format::{Level, strip_header, template};
 use super::{Line, LogIndex};
-use crate::page::series::{MAX_TIME, ms};
+use crate::millis::{MAX_TIME, ms};
 
 /// The maximum number of notable messages.
 const MAX_MESSAGES: usize = 12;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::notable::{Cause, Reason};
 use super::*;
-use crate::run_dir::LOGS;
+use crate::layout::LOGS;
 
 /// 16:55:00 UTC on some day.
 const START: i64 = 1_795_366_500_000;
@@ -151,8 +151,8 @@ pub(crate) fn append_at(run_dir: &Path, source: &str, at: i64, text: &str) -> st
     use std::io::Write as _;
 
     let open = |path: std::path::PathBuf| fs_err::OpenOptions::new().create(true).append(true).open(path);
-    fs_err::create_dir_all(run_dir.join(crate::run_dir::LOGS))?;
-    let mut log = open(run_dir.join(crate::run_dir::LOGS).join(format!("{source}.log")))?;
+    fs_err::create_dir_all(run_dir.join(crate::layout::LOGS))?;
+    let mut log = open(run_dir.join(crate::layout::LOGS).join(format!("{source}.log")))?;
     log.write_all(text.as_bytes())?;
     writeln!(
         open(run_dir.join(times::FILE))?,

@@ -14,8 +14,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use itertools::Itertools as _;
 
-use crate::page::series::MAX_TIME;
-use crate::run_dir::LOGS;
+use crate::layout::LOGS;
+use crate::millis::MAX_TIME;
 
 /// The name of the index in a run directory.
 pub(super) const FILE: &str = "log-times.tsv";

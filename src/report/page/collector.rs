@@ -12,12 +12,13 @@ use trialnet_model::{BackendKind, Ms, Node, NodeName, Plan, Targets, codes};
 
 use super::lanes::{Curves, Lane};
 use super::log_data::LogData;
-use super::series::{GAP, flatten_curve, ms, push_change, safe_integer, shifted};
+use super::series::{GAP, flatten_curve, push_change, shifted};
 use super::track::{NodeData, Track};
 use crate::describe;
+use crate::layout::RunDirError;
 use crate::logs::LogIndex;
 use crate::logs::notable::Cause;
-use crate::run_dir::RunDirError;
+use crate::millis::{ms, safe_integer};
 use crate::state::RunState;
 use crate::status::phase_name;
 use crate::stored_run::{RunProgress, StoredRun};

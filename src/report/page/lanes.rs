@@ -8,7 +8,8 @@ use trialnet_judge::{Point, SeriesId, View};
 use trialnet_model::series::{BuiltinSeries, SeriesReport, Statistic, Statistics, Unit, round_to_digits};
 use trialnet_model::{Action, Condition, Plan};
 
-use super::series::{merge_to_limit, ms};
+use super::series::merge_to_limit;
+use crate::millis::ms;
 
 /// The percentiles of the latencies in each block that are plotted.
 const LATENCY_CURVES: [Statistic; 2] = [Statistic::Percentile(50), Statistic::Percentile(99)];

@@ -1,26 +1,13 @@
 //! Time series of bounded size. Times are in milliseconds.
 
 use itertools::Itertools;
-use trialnet_model::Ms;
 
-/// JavaScript's `Number.MAX_SAFE_INTEGER`.
-const MAX_SAFE_INTEGER: u64 = (1 << 53) - 1;
-/// Upper bound for times in milliseconds, chosen so that the sum of two times is still a valid JavaScript date.
-pub(crate) const MAX_TIME: i64 = 1 << 51;
+use crate::millis::{MAX_TIME, safe_integer};
+
 /// Maximum number of entries in a history: the network's validator sets, or one node's versions or voting powers.
 const MAX_HISTORY: usize = 200;
 /// The longest time without a response, in milliseconds, for which a node still counts as observed.
 pub(super) const GAP: i64 = 3000;
-
-/// Converts a time to signed milliseconds, capped at [`MAX_TIME`].
-pub(crate) fn ms(time: Ms) -> i64 {
-    safe_integer(time.0).min(MAX_TIME)
-}
-
-/// Caps a number that a node reported at `MAX_SAFE_INTEGER`, so that JavaScript represents it exactly.
-pub(super) fn safe_integer(number: u64) -> i64 {
-    number.min(MAX_SAFE_INTEGER).cast_signed()
-}
 
 /// Appends a value to its history if it has changed. Drops the oldest entry if the history is full.
 pub(super) fn push_change<T: Clone + PartialEq>(history: &mut Vec<(i64, T)>, at: i64, value: &T) {

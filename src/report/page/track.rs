@@ -8,8 +8,9 @@ use trialnet_model::record::crash;
 use trialnet_model::record::{NodeEvent, RpcFailure, Sample};
 use trialnet_model::{Node, NodeName, Role};
 
-use super::series::{GAP, downsample, flatten_curve, merge_to_limit, ms, push_change, safe_integer, shifted};
+use super::series::{GAP, downsample, flatten_curve, merge_to_limit, push_change, shifted};
 use crate::describe::describe_exit;
+use crate::millis::{ms, safe_integer};
 
 /// The data about one node that the HTML report's script draws.
 #[derive(Debug, Serialize)]

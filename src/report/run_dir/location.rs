@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use fs_err as fs;
 
-use super::RunDirError;
+use crate::layout::RunDirError;
 
 /// The default parent of run directories, relative to the current directory.
 pub const HOME: &str = ".trialnet";

@@ -9,9 +9,8 @@ use trialnet_model::record::{Event, json_line};
 use trialnet_model::{Plan, ScenarioPlan};
 
 use super::record_writer::{RecordWriter, reserve_space};
-use super::{
-    JUNIT, LOGS, NETWORKS, PLAN, RECORDS, RunDirError, SCENARIO, SCENARIO_HASH, VERDICT, create_empty, write_atomically,
-};
+use super::{create_empty, write_atomically};
+use crate::layout::{JUNIT, LOGS, NETWORKS, PLAN, RECORDS, RunDirError, SCENARIO, SCENARIO_HASH, VERDICT};
 use crate::logs::TimesWriter;
 use crate::stored_run::StoredRun;
 use crate::{junit, page};

@@ -45,8 +45,9 @@ use super::component::{require_executable, validate_executable};
 use super::needs::{check_configuration_keys, require_of_network};
 use super::phase_results::{CheckedNetwork, Networks};
 use super::reporter::Reporter;
-use super::values::{DEFAULT_POWER, MAX_POWER, MAX_SCENARIO_NAME};
+use super::values::{DEFAULT_POWER, MAX_POWER};
 use crate::diag::{Problem, Span};
+use crate::names::MAX_SCENARIO_NAME;
 use crate::raw::{self, At, Config, Named, OptionalKey as _, Power};
 
 /// The number of loopback addresses that a pod has for its link proxies, one for each node.

@@ -7,10 +7,8 @@ use trialnet_model::codes::scenario as code;
 
 use super::reporter::Reporter;
 use crate::diag::{Problem, did_you_mean};
+use crate::names::suggest_name;
 use crate::raw::read::At;
-
-/// The maximum length of a scenario's name.
-pub(crate) const MAX_SCENARIO_NAME: usize = 40;
 
 /// The longest duration that any key accepts.
 pub(super) const MAX_DURATION: Ms = Ms::secs(24 * 60 * 60);
@@ -142,33 +140,5 @@ impl Reporter<'_> {
     /// Checks that a duration is between 1 ms and one day.
     pub(crate) fn positive_duration<'k>(&mut self, time: impl Into<Option<&'k At<Ms>>>) -> Option<Ms> {
         self.duration_in_range(time, Ms(1), MAX_DURATION)
-    }
-}
-
-/// Returns the closest valid name, or an empty string if there is none.
-pub(crate) fn suggest_name(name: &str, longest: usize) -> String {
-    let mut tidy = String::new();
-    for letter in name.chars() {
-        let letter = letter.to_ascii_lowercase();
-        if letter.is_ascii_lowercase() || (letter.is_ascii_digit() && !tidy.is_empty()) {
-            tidy.push(letter);
-        } else if !tidy.is_empty() && !tidy.ends_with('-') {
-            tidy.push('-');
-        }
-    }
-    tidy.truncate(longest);
-    tidy.trim_end_matches('-').to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn suggests_valid_names() {
-        assert_eq!(suggest_name("Kill One!", 40), "kill-one");
-        assert_eq!(suggest_name("--", 40), "");
-        assert_eq!(suggest_name("a_b", 2), "a");
-        assert_eq!(suggest_name("3 ä 2", 40), "");
     }
 }

@@ -15,7 +15,7 @@ use trialnet_model::record::input::InputEvent;
 use trialnet_model::record::{Event, Phase, Record, StepState};
 use trialnet_model::verdict::Finding;
 use trialnet_report::finding::{blames_chain, message_rows};
-use trialnet_report::run_dir::LOGS;
+use trialnet_report::layout::LOGS;
 use trialnet_report::summary::format_leftovers;
 
 use super::signature::{LastStates, id_of};

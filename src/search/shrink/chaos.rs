@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::Report;
 use trialnet_model::{Ms, ScheduledFault, count};
-use trialnet_report::run_dir::is_network_path;
+use trialnet_report::layout::is_network_path;
 use trialnet_report::summary::format_leftovers;
 use trialnet_report::time::elapsed;
 use trialnet_report::ui::Ui;

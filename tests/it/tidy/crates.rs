@@ -23,7 +23,8 @@ fn all_dependencies(directory: &str) -> BTreeSet<String> {
     all
 }
 
-fn list_crates() -> Vec<String> {
+/// Returns the directories in `src/` of all crates.
+pub(super) fn list_crates() -> Vec<String> {
     let manifests = super::read_files("src", &["toml"]).into_iter();
     let directories = manifests.filter_map(|(path, _)| Some(path.strip_suffix("/Cargo.toml")?.to_owned()));
     directories.collect()

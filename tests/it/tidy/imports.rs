@@ -10,6 +10,9 @@ use regex::Regex;
 /// The most files that an import cycle may span.
 const MAX_CYCLE: usize = 5;
 
+/// The modules that each module uses.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
 /// The paths in one file, each as its segments.
 #[derive(Default)]
 struct Paths {
@@ -75,7 +78,7 @@ fn resolve(modules: &BTreeMap<String, Paths>, module: &str, path: &[String]) -> 
 }
 
 /// Returns the modules that each module uses.
-fn import_graph(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn import_graph(directory: &str) -> Graph {
     let modules = read_modules(directory);
     let mut graph = BTreeMap::new();
     for (module, paths) in &modules {
@@ -85,18 +88,16 @@ fn import_graph(directory: &str) -> BTreeMap<String, BTreeSet<String>> {
     graph
 }
 
-#[test]
-fn import_cycles_are_small() {
-    for (file, _) in super::product_sources() {
-        // `model` is one data structure: a plan contains its parts, and their modules define the queries on the plan.
-        if let Some(directory) = file.strip_suffix("/lib.rs").filter(|directory| *directory != "model") {
-            assert_small_cycles(directory);
-        }
-    }
+/// Returns the directories in `src/` of the crates whose modules have an order.
+fn layered_crates() -> Vec<String> {
+    let mut directories = super::crates::list_crates();
+    // `model` is one data structure: a plan contains its parts, and their modules define the queries on the plan.
+    directories.retain(|directory| directory != "model");
+    directories
 }
 
-fn assert_small_cycles(directory: &str) {
-    let graph = import_graph(directory);
+/// Returns the largest sets of modules that all depend on each other. A module outside any cycle is a set of its own.
+fn find_cycles(graph: &Graph) -> BTreeSet<BTreeSet<String>> {
     let mut reachable = BTreeMap::new();
     for module in graph.keys() {
         let mut visited = BTreeSet::new();
@@ -108,14 +109,52 @@ fn assert_small_cycles(directory: &str) {
         }
         reachable.insert(module, visited);
     }
+    let mut cycles = BTreeSet::new();
     for (module, others) in &reachable {
-        let cycle: Vec<_> = others
-            .iter()
-            .filter(|other| reachable[*other].contains(module))
-            .collect();
-        assert!(
-            cycle.len() <= MAX_CYCLE,
-            "these modules of `{directory}` all depend on each other: {cycle:?}"
-        );
+        let leading_back = others.iter().filter(|other| reachable[*other].contains(module));
+        cycles.insert(leading_back.map(|other| (*other).clone()).collect());
+    }
+    cycles
+}
+
+#[test]
+fn import_cycles_are_small() {
+    for directory in layered_crates() {
+        for cycle in find_cycles(&import_graph(&directory)) {
+            assert!(
+                cycle.len() <= MAX_CYCLE,
+                "these modules of `{directory}` all depend on each other: {cycle:?}"
+            );
+        }
+    }
+}
+
+/// Returns the file or directory in the root of a crate that contains `module`; empty for `lib.rs`.
+fn top_level(module: &str) -> &str {
+    module.split("::").nth(1).unwrap_or_default()
+}
+
+#[test]
+fn no_directory_imports_a_higher_one() {
+    for directory in layered_crates() {
+        let mut graph: Graph = BTreeMap::new();
+        let mut directories = BTreeSet::new();
+        for (module, used) in import_graph(&directory) {
+            let own = top_level(&module).to_owned();
+            if module.matches("::").count() > 1 {
+                directories.insert(own.clone());
+            }
+            let edges = graph.entry(own).or_default();
+            // The parser calls a fault's module through this registry, and validation calls what the parser has read.
+            if (directory.as_str(), module.as_str()) != ("scenario", "crate::fault_type") {
+                edges.extend(used.iter().map(|other| top_level(other).to_owned()));
+            }
+        }
+        for cycle in find_cycles(&graph) {
+            assert!(
+                cycle.len() == 1 || cycle.is_disjoint(&directories),
+                "these parts of `{directory}` depend on each other: {cycle:?}; move what they share below them"
+            );
+        }
     }
 }

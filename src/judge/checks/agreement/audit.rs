@@ -16,7 +16,7 @@ use crate::checks::agreement::history::{History, Served};
 use crate::checks::agreement::saved;
 use crate::checks::agreement::skipped::SkippedHeights;
 use crate::checks::agreement::table::MAX_ROWS;
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
 use crate::view::nodes::NodeId;

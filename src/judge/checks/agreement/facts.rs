@@ -16,7 +16,7 @@ use trialnet_model::record::{Header, Query};
 use crate::check::CheckId;
 use crate::checks::agreement::conflicts::Disputes;
 use crate::checks::agreement::table::{AgreementTable, HashMatch};
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger};
 use crate::view::View;
 use crate::view::nodes::NodeId;

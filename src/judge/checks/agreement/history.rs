@@ -10,7 +10,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{PrunedAnswer, Query};
 use trialnet_model::{Ms, count};
 
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::view::View;
 use crate::view::nodes::NodeId;
 

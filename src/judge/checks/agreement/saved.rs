@@ -9,7 +9,7 @@ use trialnet_model::record::Query;
 
 use crate::check::CheckId;
 use crate::checks::agreement::facts::Facts;
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::ledger::Ledger;
 use crate::view::View;
 use crate::view::nodes::NodeId;

@@ -4,7 +4,7 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::duration::format_duration;
 use trialnet_model::record::RpcFailure;
 
-use crate::findings::DraftFinding;
+use crate::draft::DraftFinding;
 use crate::text::join_list;
 use crate::view::View;
 use crate::view::assumptions::{ExcessOutage, MIN_OVERLAP, PowerMismatch};

@@ -8,8 +8,8 @@ use trialnet_model::{Action, Ms};
 use crate::check::CheckId;
 use crate::checks::processes::is_caused_by_saved_state;
 use crate::checks::recovery::hung_at_start_draft;
+use crate::draft::{DraftFinding, Symptom};
 use crate::explain::fatal_error_draft;
-use crate::findings::{DraftFinding, Symptom};
 use crate::ledger::Ledger;
 use crate::view::View;
 

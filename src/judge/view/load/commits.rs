@@ -9,22 +9,22 @@ use trialnet_model::{Load, Ms};
 use crate::view::load::LoadTrack;
 
 /// How many transactions must fail, without a success among them, to conclude that all fail.
-pub(super) const CONCLUSIVE_FAILURES: u64 = 3;
+pub(crate) const CONCLUSIVE_FAILURES: u64 = 3;
 
 /// The transactions of a load in one block.
 #[derive(Clone, Debug)]
-pub(super) struct Block {
+pub(crate) struct Block {
     /// When a quorum was first observed to have the block.
-    pub(super) at: Ms,
-    pub(super) height: u64,
+    pub(crate) at: Ms,
+    pub(crate) height: u64,
     /// The latencies of the transactions that are not known to have failed.
-    pub(super) latencies: Latencies,
-    pub(super) results: BlockResults,
+    pub(crate) latencies: Latencies,
+    pub(crate) results: BlockResults,
 }
 
 impl Block {
     /// Returns the number of the load's transactions in the block, whatever their results.
-    pub(super) fn included(&self) -> u64 {
+    pub(crate) fn included(&self) -> u64 {
         self.latencies.count() + self.results.failed
     }
 }
@@ -128,7 +128,7 @@ impl LoadTrack {
     }
 
     /// Adds up the transactions of `load` in some of its blocks.
-    pub(super) fn count_commits<'a>(&self, load: &Load, blocks: impl Iterator<Item = &'a Block> + Clone) -> Commits {
+    pub(crate) fn count_commits<'a>(&self, load: &Load, blocks: impl Iterator<Item = &'a Block> + Clone) -> Commits {
         let (unknown, known): (Vec<&Block>, Vec<&Block>) = blocks.clone().partition(|block| block.results.is_unknown);
         Commits {
             succeeded: Latencies::merge(known.iter().map(|block| &block.latencies)),

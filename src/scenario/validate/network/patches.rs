@@ -240,8 +240,10 @@ impl PatchCheck<'_, '_> {
 
     fn check_pod(&mut self, spec: &Value) {
         self.check_protected("spec", spec, &PROTECTED_POD_FIELDS);
-        let layout = |plan: &Plan| trialnet_chains::chain_by_name(&plan.network.chain).layout(&plan.network);
-        let layouts: Vec<_> = self.plan.networks().iter().map(layout).collect();
+        let mut layouts = Vec::new();
+        for Plan { network, .. } in self.plan.networks() {
+            layouts.push(self.out.options.chains.by_name(&network.chain).layout(network));
+        }
         for (field, value) in self.require_map("spec", spec) {
             let path = format!("spec.{field}");
             match field {

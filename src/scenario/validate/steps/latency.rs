@@ -7,8 +7,8 @@ use super::context::{CheckedSteps, StepContext};
 use super::fault::validate_fault;
 use super::timeline::Timeline;
 use crate::fault_type::{FaultType, ParsedFault, SharedKeys};
-use crate::faults::delay::Delay;
 use crate::raw::{self, OptionalKey as _};
+use crate::validate::faults::delay::Delay;
 use crate::validate::reporter::Reporter;
 
 /// Validates `latency`, `regions` and `jitter` of `[network]`. Returns `None` if they are absent or invalid.

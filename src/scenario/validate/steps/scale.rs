@@ -8,8 +8,8 @@ use super::fault::validate_fault;
 use super::select::{Selectable, select};
 use super::timeline::Timeline;
 use crate::fault_type::{FaultType, ParsedFault, SharedKeys};
-use crate::faults::stop::Stop;
 use crate::raw::{self, At};
+use crate::validate::faults::stop::Stop;
 use crate::validate::reporter::Reporter;
 
 pub(super) fn validate_scale(

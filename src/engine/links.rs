@@ -8,7 +8,7 @@ pub fn all_links(plan: &Plan) -> Vec<LinkId> {
     link_ids(plan, &plan.network.links)
 }
 
-pub(super) fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
+pub(crate) fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
     let name = |index: usize| plan.network.nodes[index].name.clone();
     let link = |(&(from, to), port): (&(usize, usize), &str)| LinkId {
         from: name(from),
@@ -21,6 +21,6 @@ pub(super) fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
 }
 
 /// Returns whether a link connects these two nodes, in either direction.
-pub(super) fn connects(link: &LinkId, one: &str, other: &str) -> bool {
+pub(crate) fn connects(link: &LinkId, one: &str, other: &str) -> bool {
     (link.from == one && link.to == other) || (link.to == one && link.from == other)
 }

@@ -2,7 +2,7 @@
 //!
 //! Each fault is one module with its TOML table, its [`FaultType`] and its translation to backend actions. The module
 //! registers itself, so its `mod` line below is all that the parser, the schema and the CLI need. The keys and checks
-//! that faults share are in `validate/fault.rs`.
+//! that faults share are in `validate/steps/fault.rs`.
 
 mod bandwidth;
 mod clock_skew;

@@ -1,10 +1,13 @@
-//! The title of a step in findings and in the report.
+//! Describes a step in findings and in the report.
 
+use trialnet_model::codes::FindingCode;
 use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::{Action, Snapshot, Step};
 
+use crate::draft::DraftFinding;
 use crate::expect::define::describe_condition;
 use crate::text::join_list;
+use crate::view::View;
 
 /// Returns the ID or the name of `step`, or else describes it briefly.
 pub(crate) fn step_title(step: &Step) -> String {
@@ -51,4 +54,14 @@ pub(crate) fn step_title(step: &Step) -> String {
         Action::Join { id, .. } => format!("join {id}"),
         Action::Expect(expect) => format!("expect {}", describe_condition(expect)),
     }
+}
+
+/// Returns the finding for a step that has not begun or not ended.
+pub(crate) fn unfinished_step_draft(view: &View, step: &Step) -> DraftFinding {
+    let expected = format!("step {} ({}) completes", step.index + 1, step_title(step));
+    let (since, observed) = match view.steps[step.index].began() {
+        Some(at) => (at, "the step did not finish"),
+        None => (view.run.now(), "the step never started"),
+    };
+    DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed).in_step(step.index)
 }

@@ -1,5 +1,10 @@
 //! Computes the transactions and rates of a load for any period.
 
+mod goals;
+mod limits;
+mod periods;
+mod ramp;
+
 use trialnet_model::record::load::LoadCounts;
 use trialnet_model::{Action, Load, Ms};
 

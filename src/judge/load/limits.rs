@@ -4,7 +4,7 @@ use trialnet_model::Ms;
 use trialnet_model::record::load::Limit;
 
 use crate::excuses::starvation::Starvation;
-use crate::view::load::rates::LoadView;
+use crate::load::LoadView;
 use crate::view::series::seconds;
 
 /// The share of a period's transactions that may be missing without any limit being reported.

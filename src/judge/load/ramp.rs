@@ -4,9 +4,9 @@ use trialnet_model::Ms;
 use trialnet_model::record::load::{Limit, LoadPeriod, RampReport};
 
 use crate::excuses::starvation::Starvation;
+use crate::load::LoadView;
+use crate::load::limits::{EDGE_TRANSACTIONS, is_tolerable};
 use crate::view::faults::track::FaultTrack;
-use crate::view::load::limits::{EDGE_TRANSACTIONS, is_tolerable};
-use crate::view::load::rates::LoadView;
 use crate::view::series::seconds;
 
 /// One part in this many of a stage is not measured: its first blocks hold transactions at the previous rate.

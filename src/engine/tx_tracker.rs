@@ -24,9 +24,9 @@ pub(crate) struct TxTracker {
     /// The accepted transactions that no node has reported as final, by step ID and in order of acceptance.
     uncommitted: Mutex<BTreeMap<String, Vec<UncommittedTx>>>,
     /// The height up to which the nodes' transaction indexes have been shown to have expired.
-    pub(super) expired_index: AtomicU64,
+    pub(crate) expired_index: AtomicU64,
     /// The nodes that have lacked the index entry of a listed transaction, although no restart can have removed it.
-    pub(super) expiring_nodes: Mutex<BTreeSet<NodeName>>,
+    pub(crate) expiring_nodes: Mutex<BTreeSet<NodeName>>,
 }
 
 /// A transaction that a node has reported as final.
@@ -46,7 +46,7 @@ struct SentTx {
 
 impl TxTracker {
     /// Applies an event of the transaction of the step `id`.
-    pub(super) fn update(&self, id: &str, event: &TxEvent) {
+    pub(crate) fn update(&self, id: &str, event: &TxEvent) {
         let mut txs = lock(&self.step_txs);
         match (event, txs.get_mut(id)) {
             (TxEvent::Accepted { hash, .. }, _) => txs.entry(id.to_owned()).or_default().hash.clone_from(hash),
@@ -62,7 +62,7 @@ impl TxTracker {
     }
 
     /// Notes that a node has accepted a transaction of the step `id`, which is now owed a commit.
-    pub(super) fn add_uncommitted(&self, id: &str, tx: UncommittedTx) {
+    pub(crate) fn add_uncommitted(&self, id: &str, tx: UncommittedTx) {
         let mut uncommitted = lock(&self.uncommitted);
         let txs = uncommitted.entry(id.to_owned()).or_default();
         if txs.len() >= MAX_UNCOMMITTED {
@@ -71,7 +71,7 @@ impl TxTracker {
         txs.push(tx);
     }
 
-    pub(super) fn remove_uncommitted(&self, id: &str, hash: &str) {
+    pub(crate) fn remove_uncommitted(&self, id: &str, hash: &str) {
         if let Some(txs) = lock(&self.uncommitted).get_mut(id) {
             txs.retain(|tx| tx.hash != hash);
         }
@@ -83,7 +83,7 @@ impl TxTracker {
     }
 
     /// Notes that `node` has reported a transaction of a load as final.
-    pub(super) fn add_load_commit(&self, node: &NodeName, commit: Commit) {
+    pub(crate) fn add_load_commit(&self, node: &NodeName, commit: Commit) {
         self.remove_uncommitted(&commit.id, &commit.result.hash);
         let mut load_commits = lock(&self.load_commits);
         let commits = load_commits.entry(node.clone()).or_default();
@@ -94,7 +94,7 @@ impl TxTracker {
     }
 
     /// Whether `id` names a `tx` step, as opposed to a load.
-    pub(super) fn is_step_tx(&self, id: &str) -> bool {
+    pub(crate) fn is_step_tx(&self, id: &str) -> bool {
         lock(&self.step_txs).contains_key(id)
     }
 
@@ -120,7 +120,7 @@ impl TxTracker {
     }
 
     /// Returns the commits of loads that any node has reported, in order of height.
-    pub(super) fn all_load_commits(&self) -> Vec<Commit> {
+    pub(crate) fn all_load_commits(&self) -> Vec<Commit> {
         let mut commits: Vec<Commit> = lock(&self.load_commits).values().flatten().cloned().collect();
         commits.sort_by_key(|commit| commit.result.height);
         commits

@@ -3,8 +3,8 @@
 use trialnet_model::Ms;
 use trialnet_model::record::load::{Latencies, LoadCounts, LoadGoal, MIN_BLOCKS, Threshold};
 
+use crate::load::LoadView;
 use crate::view::load::commits::Commits;
-use crate::view::load::rates::LoadView;
 use crate::view::series::seconds;
 
 /// Why it is unknown whether a load met a goal.

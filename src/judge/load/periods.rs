@@ -4,8 +4,8 @@ use trialnet_model::Ms;
 use trialnet_model::record::load::LoadPeriod;
 
 use crate::excuses::starvation::Starvation;
+use crate::load::LoadView;
 use crate::view::View;
-use crate::view::load::rates::LoadView;
 use crate::view::series::seconds;
 
 /// The part of a load during which one fault was active.

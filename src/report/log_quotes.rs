@@ -7,9 +7,9 @@ use trialnet_model::Plan;
 use trialnet_model::record::Record;
 use trialnet_model::verdict::Report;
 
-use super::notable::{self, Cause, Message};
-use super::{LogIndex, MAX_REPORT_BYTES, node_of};
-use crate::page::series::ms;
+use crate::logs::notable::{Cause, Message};
+use crate::logs::{LogIndex, MAX_REPORT_BYTES, node_of, notable};
+use crate::millis::ms;
 use crate::stored_run::StoredRun;
 
 /// The log lines about a run's most severe finding.
