@@ -225,7 +225,8 @@ impl Document {
                     _ => toml_edit::value(InlineTable::new()),
                 };
                 insert_key(table, key, empty);
-                self.edits.push(Edit::set_empty_table(&path[..=depth]));
+                self.edits
+                    .extend(edits_to_set(&path[..=depth], InlineTable::new().into(), table));
             }
             table = &mut table[key];
         }
@@ -237,18 +238,8 @@ impl Document {
         let value = item.clone().into_value().expect("the item is not empty");
         let parent = self.create_table(parents);
         insert_key(parent, last, item);
-        // In the text, an inline table precedes its siblings that have a header. The edits must give the same order,
-        // because that of the groups is that of the nodes.
-        let mut later_keys = Vec::new();
-        if value.is_inline_table() && !parents.is_empty() {
-            later_keys = keys_with_header(parent);
-        }
-        self.edits.push(Edit::set(path, value));
-        for key in later_keys {
-            let mut sibling = to_owned_path(parents);
-            sibling.push(key);
-            self.edits.push(Edit::MoveToEnd(sibling));
-        }
+        let edits = edits_to_set(path, value, parent);
+        self.edits.extend(edits);
     }
 }
 
@@ -328,13 +319,20 @@ fn last_table() -> Item {
     table.into()
 }
 
-/// Returns the keys of the tables in `parent` that are written below a header of their own.
-fn keys_with_header(parent: &Item) -> Vec<String> {
-    let mut keys = Vec::new();
-    for (key, item) in parent.as_table().into_iter().flatten() {
-        if item.as_table().is_some_and(|table| !table.is_dotted()) {
-            keys.push(key.to_owned());
+/// Returns the edits that set the value at `path`, which is in the table `parent`.
+fn edits_to_set(path: &[&str], value: Value, parent: &Item) -> Vec<Edit> {
+    let (_, parents) = path.split_last().expect("a path has a key");
+    let is_nested_table = value.is_inline_table() && !parents.is_empty();
+    let mut edits = vec![Edit::set(path, value)];
+    if !is_nested_table {
+        return edits;
+    }
+    // In the text, an inline table precedes its siblings that have a header. The edits must give the same order,
+    // because that of the groups is that of the nodes.
+    for (key, sibling) in parent.as_table().into_iter().flatten() {
+        if sibling.as_table().is_some_and(|table| !table.is_dotted()) {
+            edits.push(Edit::MoveToEnd(to_owned_path(&[parents, &[key]].concat())));
         }
     }
-    keys
+    edits
 }

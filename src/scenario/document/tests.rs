@@ -109,6 +109,7 @@ fn new_groups_have_the_same_order_in_the_plan_as_in_the_text() {
             document.set(&["network", "groups", name], toml::toml! { count = 1 });
         }
         document.set(&["network", "groups", "z", "count"], 2);
+        document.set(&["network", "groups", "c", "count"], 2);
         let loaded = document.load("x", &options()).unwrap();
         let from_text = crate::load_text("x", &loaded.text, &options()).unwrap();
         assert_eq!(*loaded.plan.first(), from_text, "{}", loaded.text);
