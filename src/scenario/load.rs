@@ -23,6 +23,7 @@ use crate::is_definition;
 use crate::options::Options;
 use crate::paths::find_command_directory;
 use crate::source::{Source, read_source};
+use crate::validate::network::cluster::find_cluster_file;
 
 /// The file name under which diagnostics show the values that come from the [`Inputs`].
 const INPUTS_NAME: &str = "the command line";
@@ -150,7 +151,10 @@ fn find_additions(root: &DeTable<'_>, source: &Source, paths: Paths, inputs: &In
     {
         additions.command_directory = directory.into_os_string().into_string().ok();
     }
-    if let Some(file) = &inputs.cluster_file {
+    // An invalid `[cluster]` stays, so that validation reports it.
+    if let Some(file) = &inputs.cluster_file
+        && (!root.contains_key("cluster") || find_cluster_file(root).is_some())
+    {
         let file = std::path::absolute(file).unwrap_or_else(|_| file.clone());
         additions.cluster_file = Some(file.display().to_string());
     }

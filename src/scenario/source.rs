@@ -35,8 +35,10 @@ pub(crate) struct Source {
 /// A path that a scenario has in relative form.
 struct RelativePath {
     absolute: PathBuf,
-    /// The path as it was written, after the directory of its file.
-    written: PathBuf,
+    /// The path as it was written.
+    literal: String,
+    /// That path after the directory of its file.
+    joined: PathBuf,
 }
 
 impl Source {
@@ -117,23 +119,34 @@ impl Source {
         let absolute = std::path::absolute(self.resolve(".", span).join(path))?;
         self.relative_paths.borrow_mut().push(RelativePath {
             absolute: absolute.clone(),
-            written: self.resolve(path, span),
+            literal: path.to_owned(),
+            joined: self.resolve(path, span),
         });
         Ok(absolute)
+    }
+
+    /// Returns the value of a key as it was written, even if it is a path that has been made absolute.
+    pub(crate) fn literal(&self, value: &str) -> String {
+        let known = self.relative_paths.borrow();
+        match known.iter().find(|known| known.absolute == Path::new(value)) {
+            Some(path) => path.literal.clone(),
+            None => value.to_owned(),
+        }
     }
 
     /// Returns `path` for a diagnostic: relative again, if it comes from a relative path of the scenario.
     pub(crate) fn shown(&self, path: &Path) -> PathBuf {
         let known = self.relative_paths.borrow();
         if let Some(same) = known.iter().find(|known| known.absolute == path) {
-            return same.written.clone();
+            return same.joined.clone();
         }
         // A file that the scenario names may name its neighbors.
-        for RelativePath { absolute, written } in known.iter() {
-            if let Some(directory) = absolute.parent()
+        for RelativePath { absolute, joined, .. } in known.iter() {
+            if joined.file_name().is_some()
+                && let Some(directory) = absolute.parent()
                 && let Ok(rest) = path.strip_prefix(directory)
             {
-                return written.with_file_name(rest);
+                return joined.with_file_name(rest);
             }
         }
         path.to_owned()

@@ -81,11 +81,38 @@ fn the_stored_text_has_the_inputs() {
         fs::write(&file, &text).unwrap();
         let runs = load_file_with(&file, &inputs, &options()).unwrap_or_else(|errors| panic!("{errors}"));
         for plan in runs[0].plan.networks() {
+            assert!(plan.scenario.starts_with('x'), "{} has lost its name", plan.scenario);
             assert_eq!(plan.network.version, "0.38.26", "{text}");
             assert_eq!(plan.kubernetes.storage.as_deref(), Some("7Gi"), "{text}");
         }
         assert_text_gives_plans(runs, &options());
     }
+}
+
+#[test]
+fn a_cluster_file_hides_no_invalid_table() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let inputs = Inputs {
+        cluster_file: Some(file.path().to_owned()),
+        ..Inputs::default()
+    };
+    for (table, expected) in [("cluster = 'a'", code::WRONG_TYPE), ("[cluster]", code::MISSING_KEY)] {
+        let errors = load_text_with("x", &format!("{table}\n{NETWORK}"), &inputs, &options()).unwrap_err();
+        assert_eq!(errors.problems()[0].code, expected, "{errors}");
+    }
+}
+
+#[test]
+fn a_file_next_to_a_relative_path_is_shown_relative_too() {
+    let source = Source::new("x.toml", "");
+    source.resolve_to_absolute(".", &(0..0)).unwrap();
+    let definition = source.resolve_to_absolute("chains/a.toml", &(0..0)).unwrap();
+    assert_eq!(
+        source.shown(&definition.with_file_name("a.j2")),
+        Path::new("chains/a.j2")
+    );
+    assert_eq!(source.literal(definition.to_str().unwrap()), "chains/a.toml");
+    assert_eq!(source.shown(Path::new("/opt/a.j2")), Path::new("/opt/a.j2"));
 }
 
 #[test]

@@ -555,16 +555,17 @@ fn remove_private_keys(pem: &str) -> String {
 fn read_descriptors(keys: &TransportKeys, out: &mut Reporter<'_>) -> Option<Vec<u8>> {
     let file = keys.proto.as_ref().or(keys.descriptor_set.as_ref())?;
     let path = &std::path::absolute(resolve_path(file, out)).unwrap_or_default();
+    let name = out.source.literal(file);
     let read = match (&keys.proto, &keys.descriptor_set) {
         (Some(_), Some(_)) => Err("`proto` cannot be combined with `descriptor_set`".to_owned()),
         (Some(_), None) if path.is_file() => {
             // Lists the file among those that the scenario needs, and checks its size and its encoding.
             include_template(file, out)?;
-            compile_proto(path).map_err(|error| format!("cannot compile {file}: {error:?}"))
+            compile_proto(path).map_err(|error| format!("cannot compile {name}: {error:?}"))
         }
         _ => text::open(path)
             .and_then(|opened| text::read_bytes(opened, MAX_SIZE))
-            .map_err(|error| format!("cannot read {file}: {error}")),
+            .map_err(|error| format!("cannot read {name}: {error}")),
     };
     let help = "the path is relative to this file; imports are searched in its directory and those above it";
     read.map_or_else(
