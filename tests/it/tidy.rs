@@ -60,6 +60,20 @@ fn every_test_that_a_nextest_profile_lists_exists() {
 }
 
 #[test]
+fn the_architecture_names_only_files_that_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let text = fs::read_to_string(root.join("src/ARCHITECTURE.md")).unwrap();
+    let path = regex::Regex::new(r"`([a-z_]+/[a-z_/]+(?:\.rs|\.toml|\.md|/))`").unwrap();
+    let mut missing = Vec::new();
+    for (_, [path]) in path.captures_iter(&text).map(|found| found.extract()) {
+        if !root.join("src").join(path).exists() && !root.join(path).exists() {
+            missing.push(path);
+        }
+    }
+    assert!(missing.is_empty(), "correct these in src/ARCHITECTURE.md: {missing:?}");
+}
+
+#[test]
 fn the_code_table_lists_exactly_the_codes_in_use() {
     let family = |code: &str| code.split_once('/').map(|(family, _)| family.to_owned());
     let families: BTreeSet<_> = codes::all().filter_map(|(code, ..)| family(code)).collect();
