@@ -62,7 +62,7 @@ impl Store {
         let identity = secrets::current().mask_value(base.identity());
         if results.has_history() {
             let stored = fs_err::read_to_string(dir.join(BASE)).map_err(unusable)?;
-            if stored.parse().ok().as_ref() != Some(&identity) {
+            if !is_same_base(&stored, &identity) {
                 return Err(reject(dir, "has the results of another base scenario"));
             }
             ui.err(&format!("resuming after {}", results.totals()));
@@ -316,4 +316,31 @@ fn describe_entry(entry: &Entry, results: &Results) -> Option<String> {
         }
     };
     Some(text)
+}
+
+/// Returns whether the `stored` text of a base has this identity. The name does not
+/// count: it changes no candidate, and an earlier release gave some files another default name.
+fn is_same_base(stored: &str, identity: &toml::Table) -> bool {
+    let Ok(mut stored) = stored.parse::<toml::Table>() else {
+        return false;
+    };
+    let mut identity = identity.clone();
+    stored.remove("name");
+    identity.remove("name");
+    stored == identity
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exploration_resumes_under_another_name_but_not_with_another_network() {
+        let identity = "name = 'late-node'\nnetwork.validators = 4".parse().unwrap();
+        assert!(is_same_base(
+            "name = 'the-prepared-scenario'\nnetwork.validators = 4",
+            &identity
+        ));
+        assert!(!is_same_base("name = 'late-node'\nnetwork.validators = 5", &identity));
+    }
 }
