@@ -247,11 +247,17 @@ impl Details {
         if height >= view.height || self.failed_search.is_some_and(|at| at.elapsed() < SLOW_INTERVAL) {
             return false;
         }
-        let next = find_next_served(&self.rpc, Query::Headers, height..=view.height).await;
-        let next = next.filter(|next| *next > height);
-        self.failed_search = next.is_none().then(Instant::now);
-        self.next = self.next.max(next.unwrap_or(0));
-        next.is_some()
+        match find_next_served(&self.rpc, Query::Headers, height..=view.height).await {
+            Some(next) if next > height => {
+                self.failed_search = None;
+                self.next = self.next.max(next);
+                true
+            }
+            _ => {
+                self.failed_search = Some(Instant::now());
+                false
+            }
+        }
     }
 
     /// Fetches the headers `from..=to` and records the new or changed ones. Returns the last height received, if any.
@@ -304,9 +310,12 @@ impl Details {
         let done = self.state.max(view.earliest.saturating_sub(1));
         let stride = stride(view.height.saturating_sub(done), self.state_budget);
         let mut next = (done / stride * stride).checked_add(stride);
-        while let Some(height) = next.filter(|height| *height <= view.height) {
+        while let Some(height) = next
+            && height <= view.height
+        {
             let sent = self.recorder.output.now();
             let response = self.rpc.app_state(height).await;
+            // A refusal is recorded only once the height has used up its attempts.
             if self.refusals + 1 == STATE_ATTEMPTS || !matches!(response, Err(RpcError::Refused { .. })) {
                 self.recorder.check(Query::AppState, response.clone()).await?;
             }

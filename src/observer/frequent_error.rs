@@ -28,12 +28,11 @@ fn read_tail(path: &Path) -> io::Result<String> {
 }
 
 fn most_frequent_error(text: &str) -> Option<(String, u64)> {
-    let has_digit = |word: &&str| word.contains(|character: char| character.is_ascii_digit());
     // For each error: its count, and the position and text of its latest instance.
     let mut errors: BTreeMap<String, (u64, usize, String)> = BTreeMap::new();
     for (position, line) in text.lines().enumerate().filter(|(_, line)| is_error(line)) {
         // Without the leading timestamp, nodes with the same error have the same text.
-        let words: Vec<_> = line.split_whitespace().skip_while(has_digit).collect();
+        let words: Vec<_> = line.split_whitespace().skip_while(|word| has_digit(word)).collect();
         let message = if words.is_empty() {
             line.to_owned()
         } else {
@@ -43,10 +42,18 @@ fn most_frequent_error(text: &str) -> Option<(String, u64)> {
             .split(|character: char| !character.is_alphanumeric())
             .filter(|word| !has_digit(word))
             .collect();
-        let entry = errors.entry(key).or_default();
-        *entry = (entry.0 + 1, position, message.chars().take(MAX_LENGTH).collect());
+        let (count, latest_position, latest_message) = errors.entry(key).or_default();
+        *count += 1;
+        *latest_position = position;
+        *latest_message = message.chars().take(MAX_LENGTH).collect();
     }
-    errors.into_values().max().map(|(count, _, message)| (message, count))
+    // Among equally frequent errors, the position selects the latest.
+    let (count, _, message) = errors.into_values().max()?;
+    Some((message, count))
+}
+
+fn has_digit(word: &str) -> bool {
+    word.contains(|character: char| character.is_ascii_digit())
 }
 
 fn is_error(line: &str) -> bool {

@@ -36,7 +36,8 @@ impl HashHistory {
             self.digests.resize(at + 1, None);
         }
         let digest = Some(trialnet_model::hash64(hash));
-        std::mem::replace(&mut self.digests[at], digest) != digest
+        let previous = std::mem::replace(&mut self.digests[at], digest);
+        previous != digest
     }
 
     /// Forgets the block hashes above `height`.

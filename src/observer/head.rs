@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::record::Header;
 use trialnet_rpc::{MAX_HEADERS, Rpc};
 
 /// The most unfinalized blocks that are remembered. A deeper reorganization is reported with this depth.
@@ -33,13 +34,9 @@ impl HeadBranch {
         while from <= head {
             let to = head.min(from.saturating_add(MAX_HEADERS - 1));
             let headers = rpc.headers(from, to).await.ok()?;
-            let replaced = (headers.iter())
-                .find(|header| {
-                    self.hashes
-                        .get(&header.height)
-                        .is_some_and(|known| *known != header.hash)
-                })
-                .map(|header| header.height);
+            let replaced = headers.iter().find(|header| self.is_replaced_by(header));
+            let replaced = replaced.map(|header| header.height);
+            // The branches may have parted below this range, so look further back.
             if replaced == Some(from) && from > lowest {
                 from = from.saturating_sub(MAX_HEADERS - 1).max(lowest);
                 continue;
@@ -49,8 +46,14 @@ impl HeadBranch {
                 self.changed_from = Some(self.changed_from.unwrap_or(from).min(from));
             }
             self.fetched = last;
-            let reorg = replaced.map(|height| (height, self.hashes.split_off(&height).len() as u64));
-            (self.hashes).extend(headers.into_iter().map(|header| (header.height, header.hash)));
+            let mut reorg = None;
+            if let Some(height) = replaced {
+                let abandoned = self.hashes.split_off(&height);
+                reorg = Some((height, abandoned.len() as u64));
+            }
+            for header in headers {
+                self.hashes.insert(header.height, header.hash);
+            }
             let oldest = finalized.clamp(self.fetched.saturating_sub(MAX_DEPTH), self.fetched);
             self.hashes = self.hashes.split_off(&oldest);
             return reorg;
@@ -58,12 +61,19 @@ impl HeadBranch {
         None
     }
 
+    /// Returns whether another block is known at the height of `header`.
+    fn is_replaced_by(&self, header: &Header) -> bool {
+        self.hashes
+            .get(&header.height)
+            .is_some_and(|known| *known != header.hash)
+    }
+
     /// Returns the hashes that have changed since the last call, with the height of the first.
     pub(crate) fn take_update(&mut self) -> Option<(u64, Vec<String>)> {
-        let changed = self.hashes.range(self.changed_from.take()?..=self.fetched);
-        Some((
-            *changed.clone().next()?.0,
-            changed.map(|(_, hash)| hash.clone()).collect(),
-        ))
+        let from = self.changed_from.take()?;
+        let changed = self.hashes.range(from..=self.fetched);
+        let (&first, _) = changed.clone().next()?;
+        let hashes = changed.map(|(_, hash)| hash.clone()).collect();
+        Some((first, hashes))
     }
 }

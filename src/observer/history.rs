@@ -25,8 +25,11 @@ const PRUNING_SAMPLES: u64 = 16;
 
 /// Returns whether a node has the header or the application state at `height`; `None` if it does not answer.
 pub async fn serves(rpc: &Rpc, query: Query, height: u64) -> Option<bool> {
-    let response = request(rpc, query, height).await;
-    response.map_or_else(|error| error.is_absence().then_some(false), Some)
+    match request(rpc, query, height).await {
+        Ok(is_served) => Some(is_served),
+        Err(error) if error.is_absence() => Some(false),
+        Err(_) => None,
+    }
 }
 
 /// Requests the header or the application state at `height`, and returns whether the response has it.
@@ -87,8 +90,10 @@ pub(crate) async fn find_next_served(rpc: &Rpc, query: Query, heights: RangeIncl
 pub async fn find_pruning_boundary(rpc: &Rpc, query: Query, first: u64) -> Option<u64> {
     let mut highest = rpc.status().await.ok()?.height;
     'search: loop {
-        let next = find_next_served(rpc, query, first..=highest).await;
-        let boundary = next.filter(|next| *next > first)?;
+        let boundary = find_next_served(rpc, query, first..=highest).await?;
+        if boundary <= first {
+            return None;
+        }
         // The search may have ended at a later gap, or at a request that fails only at times.
         let spacing = (boundary - first).div_ceil(PRUNING_SAMPLES);
         let spaced = (0..PRUNING_SAMPLES).map(|sample| first + sample * spacing % (boundary - first));
@@ -170,10 +175,12 @@ impl Auditor<'_> {
     /// Reads and records the requested heights, one batch at a time. Also records the oldest heights if the node lacks
     /// them, any other blocks that it lacks, and the first error for one of those.
     pub async fn read(&self, request: &AuditRequest) {
-        let (node, query) = (&request.node, request.query);
+        let node = &request.node;
+        let query = request.query;
         let mut remaining = request.heights.as_slice();
         let mut batch = BatchSize::up_to(MAX_HEADERS as usize);
-        let (mut failures, mut absences) = (0, 0);
+        let mut failures = 0;
+        let mut absences = 0;
         let mut may_be_pruned = true;
         let mut first_error = None;
         let mut absent = Vec::new();
@@ -181,7 +188,8 @@ impl Auditor<'_> {
             && failures < MAX_FAILURES
             && absences < MAX_ABSENT
         {
-            let (began, heights) = (Instant::now(), batch.select(remaining));
+            let began = Instant::now();
+            let heights = batch.select(remaining);
             let result = match query {
                 Query::AppState => self.read_state(node, height).await,
                 _ => self.read_headers(node, heights).await,
@@ -189,7 +197,9 @@ impl Auditor<'_> {
             let mut done = height;
             match result {
                 Ok(last) => {
-                    (failures, absences, done) = (0, 0, last.max(height));
+                    failures = 0;
+                    absences = 0;
+                    done = last.max(height);
                     batch.adapt(began.elapsed());
                 }
                 // Any of the heights may have caused the error.
@@ -199,6 +209,7 @@ impl Auditor<'_> {
                 }
                 Err(error) if error.is_absence() => {
                     absences += 1;
+                    // Pruning removes only the oldest heights, so one search for its boundary is enough.
                     if std::mem::take(&mut may_be_pruned)
                         && let Some(below) = self.record_pruning(request).await
                         && below > height
@@ -233,11 +244,11 @@ impl Auditor<'_> {
 
     /// If the node has pruned the oldest heights, records and returns the lowest one that it serves.
     async fn record_pruning(&self, request: &AuditRequest) -> Option<u64> {
-        let (node, query) = (request.node.clone(), request.query);
+        let query = request.query;
         let below = find_pruning_boundary(self.rpc, query, request.first).await?;
         let answer = read_pruned_answer(self.rpc, query, below).await;
         (self.record)(Record::Pruned {
-            node,
+            node: request.node.clone(),
             query,
             below,
             answer,
@@ -260,7 +271,9 @@ impl Auditor<'_> {
         }
         for header in headers.iter().filter(|header| header.has_evidence) {
             let records = read_double_signs(self.rpc, node, header, self.validators).await?;
-            records.into_iter().for_each(self.record);
+            for record in records {
+                (self.record)(record);
+            }
         }
         let last = headers.last().map_or(from, |header| header.height);
         (self.record)(Record::Headers {
@@ -287,12 +300,8 @@ impl Auditor<'_> {
         let latest = self.rpc.latest_app_state().await?;
         let latest = latest.ok_or_else(|| RpcError::invalid_response("the node returned no application state"))?;
         // A node that has a recent state by height lacks only this one, or its oldest ones.
-        if self
-            .rpc
-            .app_state(latest.height.saturating_sub(1).max(height))
-            .await?
-            .is_some()
-        {
+        let recent = latest.height.saturating_sub(1).max(height);
+        if self.rpc.app_state(recent).await?.is_some() {
             return Err(RpcError::no_block(height));
         }
         (self.record)(Record::Pruned {

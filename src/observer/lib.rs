@@ -155,16 +155,21 @@ impl QueryRecorder {
     /// Returns the value in `response`, or `None` if the query failed. Records an invalid response, but only the first
     /// one since `query` last succeeded.
     async fn check<T>(&mut self, query: Query, response: Result<T, RpcError>) -> Result<Option<T>, Closed> {
-        match response.as_ref().err().map(RpcError::to_failure) {
-            None => drop(self.failing.remove(&query)),
-            Some((RpcFailure::InvalidResponse, detail)) if self.failing.insert(query) => {
-                let node = self.node.clone();
-                let record = Record::InvalidResponse { node, query, detail };
-                self.output.write(record).await?;
+        let error = match response {
+            Ok(value) => {
+                self.failing.remove(&query);
+                return Ok(Some(value));
             }
-            Some(_) => {}
+            Err(error) => error,
+        };
+        let (cause, detail) = error.to_failure();
+        if cause == RpcFailure::InvalidResponse && !self.failing.contains(&query) {
+            self.failing.insert(query);
+            let node = self.node.clone();
+            let record = Record::InvalidResponse { node, query, detail };
+            self.output.write(record).await?;
         }
-        Ok(response.ok())
+        Ok(None)
     }
 }
 
@@ -187,7 +192,8 @@ struct NodeView {
 async fn observe_all(mut config: Config, output: Output) {
     let client = Client::default();
     let targets = std::mem::take(&mut config.targets);
-    let (interval, config) = (config.interval, Arc::new(config));
+    let interval = config.interval;
+    let config = Arc::new(config);
     let mut tasks = JoinSet::new();
     let max_delay = Arc::new(AtomicU64::new(0));
     let count = targets.len() as u64;
@@ -330,10 +336,10 @@ impl Poller {
                 (PollResult::Failure(cause), detail)
             }
         };
-        // Allow half an interval, so that heartbeats do not slip to the next poll.
-        let due = |at: &Ms| sent.since(*at).0 + self.interval.0 / 2 >= HEARTBEAT.0;
-        let last = self.written.as_ref();
-        if last.is_some_and(|(last, at)| *last == outcome && !due(at)) {
+        if let Some((last, at)) = &self.written
+            && *last == outcome
+            && !self.is_heartbeat_due(sent.since(*at))
+        {
             return Ok(());
         }
         self.written = Some((outcome.clone(), sent));
@@ -358,6 +364,12 @@ impl Poller {
             },
         };
         self.output.write(record).await
+    }
+
+    /// Returns whether an unchanged status is recorded again, `elapsed` after its last record.
+    fn is_heartbeat_due(&self, elapsed: Ms) -> bool {
+        // Allow half an interval, so that heartbeats do not slip to the next poll.
+        elapsed.0 + self.interval.0 / 2 >= HEARTBEAT.0
     }
 
     /// Passes a status response to the task that fetches the node's headers, states, peers and validators.

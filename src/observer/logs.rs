@@ -11,7 +11,7 @@ mod expressions;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use memchr::memmem::Finder;
@@ -129,10 +129,12 @@ impl Reader {
     ) -> Self {
         let (requests, requested) = mpsc::unbounded_channel();
         let (samples, sampled) = mpsc::channel(QUEUE);
-        let old_length = |source: &Source| Ok(old_bytes.get(&source.path).copied().unwrap_or(0));
+        let old_lengths = sources
+            .iter()
+            .map(|source| old_bytes.get(&source.path).copied().unwrap_or(0));
         let first = Sample {
             at: Ms(0),
-            lengths: sources.iter().map(old_length).collect(),
+            lengths: old_lengths.map(Ok).collect(),
             request: None,
         };
         // The new channel has room.
@@ -169,22 +171,35 @@ async fn sample_lengths(
     mut requests: mpsc::UnboundedReceiver<Request>,
     samples: mpsc::Sender<Sample>,
 ) {
-    let length = |path: &PathBuf| match fs_err::metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        metadata => metadata.map(|metadata| metadata.len()),
-    };
     loop {
         let request = tokio::select! {
             biased;
             Some(request) = requests.recv() => Some(request),
             () = tokio::time::sleep(INTERVAL) => None,
         };
-        let lengths = paths.iter().map(length).collect();
+        let lengths = paths.iter().map(|path| file_length(path)).collect();
         let at = clock.now();
         if samples.send(Sample { at, lengths, request }).await.is_err() {
             return;
         }
     }
+}
+
+/// Returns the length of a log file, which is 0 if it does not exist yet.
+fn file_length(path: &Path) -> io::Result<u64> {
+    match fs_err::metadata(path) {
+        Ok(metadata) => Ok(metadata.len()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether every file has been searched completely, given the current `lengths`.
+fn are_all_searched(tails: &[Tail], lengths: &[io::Result<u64>]) -> bool {
+    tails
+        .iter()
+        .zip(lengths)
+        .all(|(tail, length)| length.as_ref().is_ok_and(|end| tail.is_searched_to(*end)))
 }
 
 async fn search_samples(
@@ -194,11 +209,10 @@ async fn search_samples(
     cancel: CancellationToken,
 ) {
     while let Some(Sample { at, lengths, request }) = samples.recv().await {
-        let is_current =
-            |(tail, length): (&Tail, &io::Result<u64>)| length.as_ref().is_ok_and(|end| tail.is_searched_to(*end));
         let last_line = request.as_ref().map_or(LastLine::Deferred, |request| request.last_line);
-        if last_line == LastLine::Finished || !tails.iter().zip(&lengths).all(is_current) {
-            let (out, stop) = (out.clone(), cancel.clone());
+        if last_line == LastLine::Finished || !are_all_searched(&tails, &lengths) {
+            let out = out.clone();
+            let stop = cancel.clone();
             let searching = tasks::spawn_blocking(move || {
                 for (tail, length) in tails.iter_mut().zip(lengths) {
                     for record in tail.advance(length, at, last_line, &stop) {
@@ -253,7 +267,8 @@ impl Tail {
             expressions: ExpressionSearch::new(source.secrets.clone()),
             ..Self::default()
         };
-        for (name, pattern) in source.patterns.iter().map(|pattern| (pattern.to_string(), pattern)) {
+        for pattern in &source.patterns {
+            let name = pattern.to_string();
             match pattern {
                 // Only whole lines can be unmasked.
                 LogPattern::Contains(text) if !source.secrets.is_empty() => tail.expressions.add_text(name, text),
@@ -316,9 +331,12 @@ impl Tail {
 
     fn read(&mut self, length: u64, matches: &mut Matches, cancel: &CancellationToken) -> io::Result<()> {
         if length < self.offset {
+            // The file was truncated or removed, so finish its old content and start over.
             self.expressions.finish_line();
             self.search_partial(matches);
-            (self.offset, self.searched, self.truncated) = (0, 0, true);
+            self.offset = 0;
+            self.searched = 0;
+            self.truncated = true;
             self.partial.clear();
         }
         if length == self.offset {
@@ -364,11 +382,13 @@ impl Tail {
     fn search_partial(&mut self, matches: &mut Matches) {
         let text = strip_escapes(&self.partial);
         for ((pattern, finder), count) in self.finders.iter().zip(&mut matches.counts) {
+            // A new match may start in the searched part, but ends after it.
             let mut from = (self.searched + 1).saturating_sub(pattern.len());
             while *count < MAX_MATCHES
                 && let Some(found) = text.get(from..).and_then(|rest| finder.find(rest))
             {
-                let (start, end) = (from + found, from + found + pattern.len());
+                let start = from + found;
+                let end = start + pattern.len();
                 let line_start = memrchr(b'\n', &text[..start]).map_or(0, |newline| newline + 1);
                 let line_end = memchr(b'\n', &text[end..]).map_or(text.len(), |newline| end + newline);
                 *count += 1;
@@ -393,7 +413,9 @@ fn strip_escapes(mut text: &[u8]) -> Cow<'_, [u8]> {
         // Line by line, so that an unterminated sequence cannot hide the following lines.
         let end = memchr(b'\n', &text[escape..]).map_or(text.len(), |newline| escape + newline);
         plain.extend_from_slice(&text[..escape]);
-        anstream::adapter::strip_bytes(&text[escape..end]).for_each(|part| plain.extend_from_slice(part));
+        for part in anstream::adapter::strip_bytes(&text[escape..end]) {
+            plain.extend_from_slice(part);
+        }
         text = &text[end..];
     }
     plain.extend_from_slice(text);
@@ -403,10 +425,8 @@ fn strip_escapes(mut text: &[u8]) -> Cow<'_, [u8]> {
 /// Returns at most [`MAX_EXCERPT`] characters of a line, chosen so that they include the match that ends at byte `end`.
 fn excerpt(line: &[u8], end: usize) -> String {
     // No character is longer than four bytes.
-    let (from, to) = (
-        end.saturating_sub(4 * MAX_EXCERPT),
-        line.len().min(end + 4 * MAX_EXCERPT),
-    );
+    let from = end.saturating_sub(4 * MAX_EXCERPT);
+    let to = line.len().min(end + 4 * MAX_EXCERPT);
     let before = String::from_utf8_lossy(&line[from..end]).chars().count();
     let window = String::from_utf8_lossy(&line[from..to]);
     let characters = window.trim_end_matches('\r').chars();

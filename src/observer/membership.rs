@@ -57,7 +57,8 @@ impl Membership {
             self.poll_peers().await?;
             self.poll_validators().await?;
             // While the chain grows, the commits of its blocks show the rounds.
-            let stands_still = last_height.replace(height) == Some(height);
+            let stands_still = last_height == Some(height);
+            last_height = Some(height);
             if stands_still || self.last_round > 0 || self.config.tested.contains(&Query::Round) {
                 self.poll_round().await?;
             }

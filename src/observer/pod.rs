@@ -187,7 +187,8 @@ impl PodObserver {
         let observer_id = load_or_create_id(dir)?;
         // The origin is the host's clock, so that times continue after a restart. From there on the runtime's clock
         // counts, which also times the samples and which a test can pause.
-        let (origin, clock) = (monotonic(), Clock::start());
+        let origin = monotonic();
+        let clock = Clock::start();
         let spool = Spool::open(dir, move || origin + clock.now())?;
         let pod = Arc::new(Self { spool, id: observer_id });
         let (out, mut records) = mpsc::channel(QUEUE_CAPACITY);
@@ -236,6 +237,7 @@ impl PodObserver {
         let mut reader: Option<Reader> = None;
         loop {
             if let Some(reader) = &mut reader {
+                // Before the mark is taken, so that any record after it wakes the `select!` below.
                 last.borrow_and_update();
                 let mark = self.spool.mark();
                 loop {
@@ -345,8 +347,10 @@ async fn observe_and_serve(file: ObserverFile, settings: Settings, client: Clien
     let mut config = settings.config;
     for (node, host_port) in file.targets {
         let mut endpoint = Endpoint::from(resolve(&node, &host_port).await?);
-        let (ip, ports) = (endpoint.address.ip(), settings.ports.clone());
-        endpoint.node = Some(Arc::new(ServicePorts { ip, ports }));
+        endpoint.node = Some(Arc::new(ServicePorts {
+            ip: endpoint.address.ip(),
+            ports: settings.ports.clone(),
+        }));
         config.targets.push(Target {
             endpoint,
             node,
@@ -392,14 +396,17 @@ impl NodeAccess for ServicePorts {
 async fn resolve(node: &str, host_port: &str) -> io::Result<SocketAddr> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
-        let found = tokio::net::lookup_host(host_port).await;
-        let no_address = || io::Error::other("the name resolves to no address");
-        let error = match found.and_then(|mut found| found.next().ok_or_else(no_address)) {
-            Ok(address) => return Ok(address),
-            Err(error) => format!("cannot resolve {host_port} for {node}: {error}"),
+        let reason = match tokio::net::lookup_host(host_port).await {
+            Ok(mut addresses) => match addresses.next() {
+                Some(address) => return Ok(address),
+                None => "the name resolves to no address".to_owned(),
+            },
+            Err(error) => error.to_string(),
         };
         if Instant::now() > deadline {
-            return Err(io::Error::other(error));
+            return Err(io::Error::other(format!(
+                "cannot resolve {host_port} for {node}: {reason}"
+            )));
         }
         sleep(RETRY_INTERVAL).await;
     }

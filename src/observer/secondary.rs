@@ -61,7 +61,8 @@ impl<T: Clone + Send + 'static> SecondaryQuery<T> {
                 self.pending = Some(task);
             }
         }
-        self.latest.clone()?.0.ok()
+        let (result, _) = self.latest.as_ref()?;
+        result.as_ref().ok().cloned()
     }
 
     /// Whether a request is in flight, and no earlier response stands in for it.
@@ -81,8 +82,14 @@ impl<T: Clone + Send + 'static> SecondaryQuery<T> {
     /// Returns a record for the first failure since the query last succeeded.
     pub(crate) fn take_failure(&mut self, node: &str) -> Option<Record> {
         let (result, _) = self.latest.as_ref()?;
-        let was_reported = std::mem::replace(&mut self.is_reported, result.is_err());
-        let error = result.as_ref().err().filter(|_| !was_reported)?;
+        let Err(error) = result else {
+            self.is_reported = false;
+            return None;
+        };
+        if self.is_reported {
+            return None;
+        }
+        self.is_reported = true;
         Some(Record::SecondaryQueryFailed {
             node: node.to_owned(),
             query: self.name.to_owned(),

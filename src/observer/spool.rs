@@ -147,10 +147,10 @@ impl Spool {
         let mut next = {
             let inner = self.lock();
             let holding = inner.files.range(..=start).next_back();
-            *holding
+            let (first, _) = holding
                 .or(inner.files.first_key_value())
-                .ok_or(io::ErrorKind::NotFound)?
-                .0
+                .ok_or(io::ErrorKind::NotFound)?;
+            *first
         };
         let mut lines = BufReader::new(File::open(file_path(&self.dir, next))?);
         while next < start && lines.skip_until(b'\n')? > 0 {

@@ -91,10 +91,13 @@ struct Connection(Framed<Box<dyn ByteStream>, LinesCodec>);
 impl Connection {
     /// Receives the next message. Cancel-safe.
     async fn receive(&mut self) -> Result<ObserverMessage, Disconnect> {
-        let closed = || Disconnect::Broken("the connection to the observer was closed".to_owned());
-        let line = self.0.next().await.ok_or_else(closed)??;
-        let invalid = |error| Disconnect::Broken(format!("invalid message from the observer: {error}"));
-        serde_json::from_str(&line).map_err(invalid)
+        let Some(line) = self.0.next().await else {
+            return Err(Disconnect::Broken(
+                "the connection to the observer was closed".to_owned(),
+            ));
+        };
+        serde_json::from_str(&line?)
+            .map_err(|error| Disconnect::Broken(format!("invalid message from the observer: {error}")))
     }
 
     async fn send(&mut self, request: ObserverRequest) -> Result<(), Disconnect> {
@@ -147,11 +150,14 @@ impl ObserverStream {
             "the observer's timestamps are accurate to ±{known}"
         )))
         .await?;
-        let (mut clock, mut ack) = (interval(CLOCK_QUERY_INTERVAL), interval(ACK_INTERVAL));
+        let mut clock = interval(CLOCK_QUERY_INTERVAL);
+        let mut ack = interval(ACK_INTERVAL);
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ack.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut last_received = Instant::now();
-        let (mut id, mut sent_at) = (INITIAL_CLOCK_QUERIES, Ms(0));
+        // The ID and the time of the latest query of the clock. The handshake has used the IDs up to this one.
+        let mut id = INITIAL_CLOCK_QUERIES;
+        let mut sent_at = Ms(0);
         loop {
             tokio::select! {
                 message = connection.receive() => {
@@ -218,7 +224,8 @@ impl ObserverStream {
         match message {
             ObserverMessage::Record { number, .. } if number <= self.last_delivered => Ok(()),
             ObserverMessage::Record { number, .. } if number > self.last_delivered + 1 => {
-                let (first, last) = (self.last_delivered + 1, number - 1);
+                let first = self.last_delivered + 1;
+                let last = number - 1;
                 let reason = format!("the observer no longer has its records {first} to {last}");
                 Err(Disconnect::Lost(reason))
             }
@@ -284,7 +291,8 @@ impl ClockOffset {
     /// allowing for clock drift.
     fn intersect(self, sample: Self) -> Self {
         let drift = 1 + signed(sample.at.since(self.at)) / DRIFT;
-        let (min, max) = (sample.min.max(self.min - drift), sample.max.min(self.max + drift));
+        let min = sample.min.max(self.min - drift);
+        let max = sample.max.min(self.max + drift);
         if min > max {
             // One of the clocks jumped, so discard the old bounds.
             return sample;

@@ -52,15 +52,20 @@ impl NodeClient for BeaconClient {
                 self.get::<SyncState>("node/syncing"),
                 self.get::<NodeVersion>("node/version"),
             );
-            let (execution, sync) = (execution?, sync?);
-            let version = beacon.map(|beacon| {
-                let versions = [&execution.version, &beacon.version].map(|text| find_version_number(text));
-                format!("execution {}, beacon {}", versions[0], versions[1])
-            });
+            let execution = execution?;
+            let sync = sync?;
+            let version = match beacon {
+                Ok(beacon) => format!(
+                    "execution {}, beacon {}",
+                    find_version_number(&execution.version),
+                    find_version_number(&beacon.version)
+                ),
+                Err(_) => String::new(),
+            };
             Ok(Status {
                 // `eth_syncing` is not used, because geth also reports its transaction indexing there.
                 catching_up: sync.is_syncing || sync.is_optimistic || sync.el_offline,
-                version: version.unwrap_or_default(),
+                version,
                 ..execution
             })
         })
@@ -91,15 +96,17 @@ impl NodeClient for BeaconClient {
             }
             let height = self.execution.status().await?.height;
             let entries: Vec<ValidatorEntry> = self.get("beacon/states/head/validators").await?;
-            let active = entries.into_iter().filter(|entry| entry.status.starts_with("active"));
-            let validators = active.map(|entry| {
-                Ok(Validator {
+            let mut validators = Vec::new();
+            for entry in entries {
+                if !entry.status.starts_with("active") {
+                    continue;
+                }
+                validators.push(Validator {
                     address: number(&entry.index)?.to_string(),
                     key: truncate(entry.validator.pubkey),
                     power: number(&entry.validator.effective_balance)? / GWEI_PER_ETHER,
-                })
-            });
-            let validators = validators.collect::<Result<_, RpcError>>()?;
+                });
+            }
             Ok(ValidatorSet { height, validators })
         })
     }

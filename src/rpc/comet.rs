@@ -78,7 +78,9 @@ impl CometClient {
             ("path", format!("\"{path}\"")),
             ("data", format!("0x{}", hex::encode(data))),
         ];
-        params.extend(height.map(|height| ("height", height.to_string())));
+        if let Some(height) = height {
+            params.push(("height", height.to_string()));
+        }
         let Abci::<Query> { response } = self.get("abci_query", &params).await?;
         if response.code.0 != 0 {
             return Err(RpcError::refused(response.code.0, response.log));
@@ -212,12 +214,17 @@ impl NodeClient for CometClient {
             let BlockResult { block } = self.get("block", &[("height", height.to_string())]).await?;
             let mut found = Vec::new();
             for TypedEvidence { value } in block.evidence.evidence {
-                let voter = value.vote_a.map(|vote| (vote.validator_address, vote.height.0));
-                let attackers = value.byzantine_validators.into_iter();
-                for (address, height) in attackers.map(|one| (one.address, value.common_height.0)).chain(voter) {
+                // Evidence of an attack on a light client lists validators, and that of a duplicate vote has a vote.
+                for attacker in value.byzantine_validators {
                     found.push(DoubleSign {
-                        address: normalize_hex(address)?,
-                        height,
+                        address: normalize_hex(attacker.address)?,
+                        height: value.common_height.0,
+                    });
+                }
+                if let Some(vote) = value.vote_a {
+                    found.push(DoubleSign {
+                        address: normalize_hex(vote.validator_address)?,
+                        height: vote.height.0,
                     });
                 }
             }
@@ -243,13 +250,17 @@ impl NodeClient for CometClient {
             if !result.canonical {
                 return Err(RpcError::no_block(height.saturating_add(1)));
             }
-            let signers = (commit.signatures.into_iter())
-                .filter(|vote| vote.block_id_flag.0 == VOTED_FOR_BLOCK)
-                .map(|vote| normalize_hex(vote.validator_address));
+            let proposer = header.proposer_address.map(normalize_hex).transpose()?;
+            let mut signers = Vec::new();
+            for vote in commit.signatures {
+                if vote.block_id_flag.0 == VOTED_FOR_BLOCK {
+                    signers.push(normalize_hex(vote.validator_address)?);
+                }
+            }
             Ok(Participants {
-                proposer: header.proposer_address.map(normalize_hex).transpose()?,
+                proposer,
                 round: commit.round.map(|round| round.0),
-                signers: signers.collect::<Result<_, _>>()?,
+                signers,
             })
         })
     }
@@ -268,10 +279,13 @@ impl NodeClient for CometClient {
 
     fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
         Box::pin(async move {
-            let (mut at, mut validators) = (height, Vec::new());
+            let mut at = height;
+            let mut validators = Vec::new();
             for page in 1..=MAX_PAGES {
                 let mut query = vec![("page", page.to_string()), ("per_page", PAGE.to_string())];
-                query.extend(at.map(|height| ("height", height.to_string())));
+                if let Some(height) = at {
+                    query.push(("height", height.to_string()));
+                }
                 let result: ValidatorsResult = self.get("validators", &query).await?;
                 check_count("validators", MAX_VALIDATORS, validators.len() + result.validators.len())?;
                 // Pin the height, so that later pages belong to the same set.
@@ -315,22 +329,22 @@ impl NodeClient for CometClient {
 
     fn send_txs<'a>(&'a self, txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
         let params = txs.iter().map(|tx| json!({ "tx": BASE64.encode(tx) })).collect();
-        let to_hash = |Broadcast { code, log, hash }| match code.0 {
-            0 => normalize_hex(hash),
-            code if log.is_empty() => Err(RpcError::refused(code, "no reason given".into())),
-            code => Err(RpcError::refused(code, log)),
-        };
         Box::pin(async move {
-            let results = self.connection.call_each("broadcast_tx_sync", params).await;
-            results.into_iter().map(|result| to_hash(result?)).collect()
+            let results = self
+                .connection
+                .call_each::<Broadcast>("broadcast_tx_sync", params)
+                .await;
+            results.into_iter().map(|result| result?.into_hash()).collect()
         })
     }
 
     fn block_txs(&self, height: u64) -> RpcFuture<'_, BlockTxs> {
         Box::pin(async move {
             let BlockResult { block } = self.get("block", &[("height", height.to_string())]).await?;
-            let hash = |tx: &String| Ok(hex::encode_upper(Sha256::digest(decode_base64(tx)?)));
-            let txs = block.data.txs.iter().map(hash).collect::<Result<_, _>>()?;
+            let mut txs = Vec::new();
+            for tx in &block.data.txs {
+                txs.push(hex::encode_upper(Sha256::digest(decode_base64(tx)?)));
+            }
             Ok(BlockTxs {
                 txs,
                 ..BlockTxs::default()
@@ -634,6 +648,17 @@ struct Broadcast {
     #[serde(default)]
     log: String,
     hash: String,
+}
+
+impl Broadcast {
+    /// Returns the transaction's hash, or the reason why the node has rejected it.
+    fn into_hash(self) -> Result<String, RpcError> {
+        match self.code.0 {
+            0 => normalize_hex(self.hash),
+            code if self.log.is_empty() => Err(RpcError::refused(code, "no reason given".into())),
+            code => Err(RpcError::refused(code, self.log)),
+        }
+    }
 }
 
 #[derive(Deserialize)]

@@ -100,7 +100,9 @@ impl Received {
     pub(crate) fn decode<T>(&self, decode: impl FnOnce(&[u8]) -> Result<T, RpcError>) -> Result<T, RpcError> {
         decode(&self.body).map_err(|error| match error {
             RpcError::Failed { detail, .. } => {
-                let (source, detail, body) = (&self.source, truncate(detail), quote(&self.body));
+                let source = &self.source;
+                let detail = truncate(detail);
+                let body = quote(&self.body);
                 RpcError::invalid_response(format!("{source}: {detail}; received {body}"))
             }
             RpcError::Refused { .. } | RpcError::NotFinal(_) => error,
@@ -177,10 +179,9 @@ impl Connection {
 
     /// Sends a JSON-RPC call, or a batch of calls.
     pub(crate) async fn post_json(&self, body: &Value) -> Result<Received, RpcError> {
-        Ok(self
-            .fetch(self.http()?.post(self.url(&self.call_path)).json(body), MAX_BODY)
-            .await?
-            .2)
+        let request = self.http()?.post(self.url(&self.call_path)).json(body);
+        let (.., received) = self.fetch(request, MAX_BODY).await?;
+        Ok(received)
     }
 
     /// Calls a JSON-RPC method once with each of `params`, in one request. Returns the result of each call.
@@ -200,11 +201,17 @@ impl Connection {
             calls.into()
         };
         let received = self.post_json(&body).await;
-        let empty = || RpcError::invalid_response("the response has neither result nor error");
-        match received.and_then(|received| received.decode(|body| parse_responses(body, params.len()))) {
-            Ok(results) => results.into_iter().map(|result| result?.ok_or_else(empty)).collect(),
-            Err(error) => params.iter().map(|_| Err(error.clone())).collect(),
-        }
+        let results = match received.and_then(|received| received.decode(|body| parse_responses(body, params.len()))) {
+            Ok(results) => results,
+            // A failure of the request is a failure of each of its calls.
+            Err(error) => return params.iter().map(|_| Err(error.clone())).collect(),
+        };
+        results
+            .into_iter()
+            .map(|result| {
+                result?.ok_or_else(|| RpcError::invalid_response("the response has neither result nor error"))
+            })
+            .collect()
     }
 
     pub(crate) fn url(&self, path: &str) -> String {
@@ -236,7 +243,8 @@ impl Connection {
         let mut copy = self.clone();
         if let Some(node) = &self.node {
             let endpoint = node.endpoint(port).map_err(RpcError::not_sent)?;
-            (copy.address, copy.port_forward) = (endpoint.address, endpoint.port_forward);
+            copy.address = endpoint.address;
+            copy.port_forward = endpoint.port_forward;
         }
         copy.base = base_url(copy.address);
         if let Some(settings) = tls {
@@ -344,11 +352,13 @@ async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Fetched, Rpc
     }
     let source = format!("HTTP {status} for {}", response.url().path());
     let mut headers = response.headers().clone();
-    let (mut frames, mut body) = (reqwest::Body::from(response), Vec::new());
+    let mut frames = reqwest::Body::from(response);
+    let mut body = Vec::new();
     while let Some(frame) = frames.frame().await {
         let chunk = match frame.map_err(|error| transport_error(&error))?.into_data() {
             Ok(chunk) => chunk,
             Err(frame) => {
+                // gRPC sends the status of a call in the trailers.
                 headers.extend(frame.into_trailers().unwrap_or_default());
                 continue;
             }
@@ -366,8 +376,14 @@ fn transport_error(error: &reqwest::Error) -> RpcError {
     if let Some(rejected) = tls::find_certificate_error(error) {
         return rejected;
     }
-    let sources = || std::iter::successors(error.source(), |&source| source.source());
-    let io_error = sources().filter_map(|source| source.downcast_ref::<io::Error>()).last();
+    let mut innermost: &(dyn Error + 'static) = error;
+    let mut io_error = None;
+    while let Some(source) = innermost.source() {
+        innermost = source;
+        if let Some(found) = source.downcast_ref::<io::Error>() {
+            io_error = Some(found);
+        }
+    }
     let cause = match io_error.map(io::Error::kind) {
         _ if error.is_builder() => RpcFailure::NotSent,
         _ if error.is_timeout() => RpcFailure::Timeout,
@@ -375,5 +391,5 @@ fn transport_error(error: &reqwest::Error) -> RpcError {
         Some(io::ErrorKind::TimedOut) => RpcFailure::Timeout,
         _ => RpcFailure::Broken,
     };
-    RpcError::failed(cause, truncate(sources().last().unwrap_or(error).to_string()))
+    RpcError::failed(cause, truncate(innermost.to_string()))
 }

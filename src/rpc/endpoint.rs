@@ -107,17 +107,10 @@ impl PortForwardStatus {
             sleep(timeout).await;
             return Ok(());
         };
-        let late = |_| match self.last_failure() {
-            Some(failure @ (RpcFailure::PortForward | RpcFailure::Refused, _)) => failure,
-            _ => (
-                RpcFailure::Opening,
-                format!("the port-forward did not respond within {limit}"),
-            ),
-        };
         let begun = Instant::now();
         sleep(LOCAL_CONNECT_TIME).await;
         let opened = tokio::time::timeout(limit.duration(), probe.wait_until_open(begun));
-        opened.await.map_err(late)?;
+        opened.await.map_err(|_| self.explain_delay(limit))?;
         for _ in 0..ROUND_TRIPS {
             sleep(timeout / ROUND_TRIPS).await;
             let round_trip = async {
@@ -127,9 +120,20 @@ impl PortForwardStatus {
             };
             tokio::time::timeout(limit.duration(), round_trip)
                 .await
-                .map_err(late)??;
+                .map_err(|_| self.explain_delay(limit))??;
         }
         Ok(())
+    }
+
+    /// Returns the failure of a port-forward that has not responded within `limit`.
+    fn explain_delay(&self, limit: Ms) -> (RpcFailure, String) {
+        match self.last_failure() {
+            Some(failure @ (RpcFailure::PortForward | RpcFailure::Refused, _)) => failure,
+            _ => (
+                RpcFailure::Opening,
+                format!("the port-forward did not respond within {limit}"),
+            ),
+        }
     }
 
     /// Records that a connection failed or was lost. `cause` is [`RpcFailure::Refused`] if the node does not listen on

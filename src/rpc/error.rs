@@ -100,8 +100,10 @@ impl RpcError {
 
     /// Returns the error with which a node has responded. A long message is truncated.
     pub fn refused(code: impl TryInto<i64>, message: String) -> Self {
-        let (code, message) = (code.try_into().unwrap_or(i64::MAX), json::truncate(message));
-        Self::Refused { code, message }
+        Self::Refused {
+            code: code.try_into().unwrap_or(i64::MAX),
+            message: json::truncate(message),
+        }
     }
 
     /// Returns the error for a block that the node does not have.

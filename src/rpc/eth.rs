@@ -60,8 +60,8 @@ impl EthClient {
     pub async fn total_balance(&self, accounts: &[String], height: u64) -> Result<u128, RpcError> {
         let mut sum = 0_u128;
         for chunk in accounts.chunks(BATCH) {
-            let call = |account: &String| ("eth_getBalance", json!([format!("0x{account}"), hex(height)]));
-            for Amount(balance) in self.batch::<Vec<_>>(chunk.iter().map(call).collect()).await? {
+            let calls = chunk.iter().map(|account| get_balance(account, height)).collect();
+            for Amount(balance) in self.batch::<Vec<_>>(calls).await? {
                 sum = sum.checked_add(balance).ok_or_else(overflow_error)?;
             }
         }
@@ -92,9 +92,8 @@ impl EthClient {
 
     /// Returns the fee in wei that the committed transaction with this `hash` has paid, according to its receipt.
     pub async fn paid_fee(&self, hash: &str) -> Result<u128, RpcError> {
-        let receipt: Option<PaidGas> = self
-            .call("eth_getTransactionReceipt", json!([format!("0x{hash}")]))
-            .await?;
+        let (method, params) = get_receipt(hash);
+        let receipt: Option<PaidGas> = self.call(method, params).await?;
         let gas = receipt.ok_or_else(|| RpcError::refused(0, format!("the node has no receipt for 0x{hash}")))?;
         gas.gas_used
             .0
@@ -106,8 +105,8 @@ impl EthClient {
     async fn read_each_receipt(&self, block: &BlockTxs) -> Result<Vec<Receipt>, RpcError> {
         let mut receipts: Vec<Receipt> = Vec::new();
         for chunk in block.txs.chunks(BATCH) {
-            let call = |hash: &String| ("eth_getTransactionReceipt", json!([format!("0x{hash}")]));
-            receipts.extend(self.batch::<Vec<_>>(chunk.iter().map(call).collect()).await?);
+            let calls = chunk.iter().map(|hash| get_receipt(hash)).collect();
+            receipts.extend(self.batch::<Vec<_>>(calls).await?);
         }
         if receipts.iter().any(|receipt| receipt.block_hash.0 != block.hash) {
             return Err(RpcError::invalid_response("a receipt belongs to another block"));
@@ -173,10 +172,14 @@ impl NodeClient for EthClient {
         Box::pin(async move {
             let heights = from.max(to.saturating_sub(MAX_HEADERS - 1))..=to;
             let blocks: Vec<Option<Block>> = self.batch(heights.clone().map(get_block).collect()).await?;
-            let blocks = heights.zip(blocks);
-            blocks
-                .filter_map(|(height, block)| Some(block?.header(height)))
-                .collect()
+            let mut headers = Vec::new();
+            for (height, block) in heights.zip(blocks) {
+                // The result is `null` for a block that the node does not have.
+                if let Some(block) = block {
+                    headers.push(block.header(height)?);
+                }
+            }
+            Ok(headers)
         })
     }
 
@@ -193,12 +196,19 @@ impl NodeClient for EthClient {
 
     fn peers(&self) -> RpcFuture<'_, Peers> {
         Box::pin(async {
-            let (count, peers) = match self.call::<Vec<PeerInfo>>("admin_peers", json!([])).await {
-                Ok(peers) => (peers.len() as u64, peers),
+            let peers: Vec<PeerInfo> = match self.call("admin_peers", json!([])).await {
+                Ok(peers) => peers,
                 // Many clients do not expose `admin_peers`.
-                Err(RpcError::Refused { .. }) => (self.call::<Quantity>("net_peerCount", json!([])).await?.0, vec![]),
+                Err(RpcError::Refused { .. }) => {
+                    let Quantity(count) = self.call("net_peerCount", json!([])).await?;
+                    return Ok(Peers {
+                        count,
+                        names: Vec::new(),
+                    });
+                }
                 Err(error) => return Err(error),
             };
+            let count = peers.len() as u64;
             let mut names: Vec<String> = peers.iter().map(|peer| name_and_version(&peer.name).0).collect();
             names.sort();
             Ok(Peers { count, names })
@@ -215,12 +225,14 @@ impl NodeClient for EthClient {
                 ),
                 None => self.latest_signers().await?,
             };
-            let validator = |Hash(address)| Validator {
-                key: address.clone(),
-                address,
-                power: 1,
-            };
-            let validators = signers.into_iter().map(validator).collect();
+            let mut validators = Vec::new();
+            for Hash(address) in signers {
+                validators.push(Validator {
+                    key: address.clone(),
+                    address,
+                    power: 1,
+                });
+            }
             Ok(ValidatorSet { height, validators })
         })
     }
@@ -303,8 +315,7 @@ impl NodeClient for EthClient {
 
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
-            let receipt = ("eth_getTransactionReceipt", json!([format!("0x{hash}")]));
-            let calls = vec![receipt, ("eth_blockNumber", json!([]))];
+            let calls = vec![get_receipt(hash), ("eth_blockNumber", json!([]))];
             let (Some(receipt), Quantity(tip)) = self.batch::<(Option<Receipt>, _)>(calls).await? else {
                 return Ok(None);
             };
@@ -314,7 +325,10 @@ impl NodeClient for EthClient {
             }
             // geth 1.13 was observed to return a receipt from a block that it had replaced eight seconds earlier.
             let canonical_hash = self.headers(height, height).await?.pop().map(|header| header.hash);
-            Ok((canonical_hash == Some(receipt.block_hash.0)).then_some(Committed {
+            if canonical_hash != Some(receipt.block_hash.0) {
+                return Ok(None);
+            }
+            Ok(Some(Committed {
                 height,
                 // A receipt's status is 1 on success.
                 code: u64::from(receipt.status.0 != 1),
@@ -330,6 +344,16 @@ fn get_block(height: u64) -> (&'static str, Value) {
     ("eth_getBlockByNumber", json!([hex(height), false]))
 }
 
+/// Returns the JSON-RPC method and parameters that get the balance of `account` after the block at `height`.
+fn get_balance(account: &str, height: u64) -> (&'static str, Value) {
+    ("eth_getBalance", json!([format!("0x{account}"), hex(height)]))
+}
+
+/// Returns the JSON-RPC method and parameters that get the receipt of the transaction with this `hash`.
+fn get_receipt(hash: &str) -> (&'static str, Value) {
+    ("eth_getTransactionReceipt", json!([format!("0x{hash}")]))
+}
+
 fn overflow_error() -> RpcError {
     RpcError::invalid_response("the sum of the reported balances or fees overflows 128 bits")
 }
@@ -341,7 +365,8 @@ fn parse_batch(body: &[u8], count: usize) -> Result<Value, RpcError> {
 
 fn decode_result<T: DeserializeOwned>(result: &Value) -> Result<T, RpcError> {
     T::deserialize(result).map_err(|error| {
-        let (result, error) = (quote(result.to_string().as_bytes()), truncate(error.to_string()));
+        let result = quote(result.to_string().as_bytes());
+        let error = truncate(error.to_string());
         RpcError::invalid_response(format!("cannot decode the result {result}: {error}"))
     })
 }
@@ -432,6 +457,7 @@ fn quantity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error>
 
 fn amount<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
     let text = String::deserialize(deserializer)?;
+    // `from_str_radix` would accept a sign.
     let digits = text.strip_prefix("0x").filter(|digits| !digits.starts_with('+'));
     let number = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
     number.ok_or_else(|| D::Error::custom(RpcError::invalid_value(text, "a hex number")))

@@ -55,8 +55,11 @@ struct LookupResult {
 pub fn select_descriptors(set: &[u8], method: &str, body: Option<&Value>) -> Result<String, String> {
     let types = DescriptorPool::decode(set).map_err(|error| format!("invalid descriptor set: {error}"))?;
     let method = find_method(&types, method)?;
-    body.map(|body| encode(&method, body)).transpose()?;
-    let (mut needed, mut pending) = (BTreeMap::new(), vec![method.parent_file()]);
+    if let Some(body) = body {
+        encode(&method, body)?;
+    }
+    let mut needed = BTreeMap::new();
+    let mut pending = vec![method.parent_file()];
     while let Some(file) = pending.pop() {
         let mut proto = file.file_descriptor_proto().clone();
         proto.source_code_info = None;
@@ -70,23 +73,30 @@ pub fn select_descriptors(set: &[u8], method: &str, body: Option<&Value>) -> Res
 
 /// Finds `package.Service/Method`. The error lists the alternatives.
 fn find_method(types: &DescriptorPool, name: &str) -> Result<MethodDescriptor, String> {
-    let full_name = |method: &MethodDescriptor| format!("{}/{}", method.parent_service().full_name(), method.name());
-    let methods = (types.services()).flat_map(|service| service.methods().collect::<Vec<_>>());
-    let methods: Vec<_> = methods.collect();
-    let found = methods.iter().find(|method| full_name(method) == name);
-    found.cloned().ok_or_else(|| {
-        let mut known: Vec<_> = methods.iter().map(full_name).collect();
-        known.sort_by_key(|known| strsim::levenshtein(known, name));
-        known.truncate(5);
-        format!("unknown gRPC method `{name}`; similar methods: {}", known.join(", "))
-    })
+    let mut known = Vec::new();
+    for service in types.services() {
+        for method in service.methods() {
+            let full_name = format!("{}/{}", service.full_name(), method.name());
+            if full_name == name {
+                return Ok(method);
+            }
+            known.push(full_name);
+        }
+    }
+    known.sort_by_key(|known| strsim::levenshtein(known, name));
+    known.truncate(5);
+    Err(format!(
+        "unknown gRPC method `{name}`; similar methods: {}",
+        known.join(", ")
+    ))
 }
 
 fn encode(method: &MethodDescriptor, body: &Value) -> Result<Vec<u8>, String> {
     let input = method.input();
     let message = DynamicMessage::deserialize(input.clone(), body).map_err(|error| {
         let fields: Vec<_> = input.fields().map(|field| field.name().to_owned()).collect();
-        let (name, fields) = (input.full_name(), fields.join(", "));
+        let fields = fields.join(", ");
+        let name = input.full_name();
         format!("the body is not a valid `{name}` (fields: {fields}): {error}")
     });
     Ok(message?.encode_to_vec())
@@ -104,7 +114,10 @@ impl Connection {
         body: &Value,
     ) -> Result<Value, RpcError> {
         let known = lock(&self.pool).channels.get(request).cloned();
-        let channel = known.map_or_else(|| open_channel(descriptors, self.tls.as_deref()), Ok)?;
+        let channel = match known {
+            Some(channel) => channel,
+            None => open_channel(descriptors, self.tls.as_deref())?,
+        };
         let mut call = Call {
             connection: self,
             channel,
@@ -177,44 +190,51 @@ impl Call<'_> {
         let method = find_method(&self.channel.types, name).map_err(RpcError::not_sent)?;
         let message = encode(&method, body).map_err(RpcError::not_sent)?;
         let response = self.exchange(name, &message).await?;
-        let invalid = |error: String| RpcError::invalid_response(format!("invalid response of {name}: {error}"));
         let options = SerializeOptions::new().use_proto_field_name(true);
         let options = options.skip_default_fields(false);
         for _ in 0..MAX_LOOKUPS {
-            let output = find_method(&self.channel.types, name).map_err(invalid)?.output();
-            let message = DynamicMessage::decode(output, response.as_slice());
-            let message = message.map_err(|error| invalid(error.to_string()))?;
+            // Reflection adds types, so the method is looked up again in each round.
+            let method = find_method(&self.channel.types, name).map_err(|error| invalid_response_of(name, error))?;
+            let message = DynamicMessage::decode(method.output(), response.as_slice());
+            let message = message.map_err(|error| invalid_response_of(name, error))?;
             let error = match message.serialize_with_options(serde_json::value::Serializer, &options) {
                 Ok(json) => return Ok(json),
                 Err(error) => error.to_string(),
             };
             // The error for an `Any` value of an unknown type quotes the name of the type.
-            match error.split('\'').nth(1).filter(|_| self.use_reflection) {
-                Some(symbol) => self.reflect(symbol).await?,
-                None => return Err(invalid(error)),
+            match error.split('\'').nth(1) {
+                Some(symbol) if self.use_reflection => self.reflect(symbol).await?,
+                _ => return Err(invalid_response_of(name, error)),
             }
         }
-        Err(invalid("it contains too many unknown types".into()))
+        Err(invalid_response_of(name, "it contains too many unknown types"))
     }
 
     /// Adds the file that defines `symbol`, and its imports, to the known types.
     async fn reflect(&mut self, symbol: &str) -> Result<(), RpcError> {
-        let (file, name) = (None, Some(symbol.to_owned()));
-        let mut files = self.look_up(&Lookup { file, symbol: name }).await?;
+        let lookup = Lookup {
+            file: None,
+            symbol: Some(symbol.to_owned()),
+        };
+        let mut files = self.look_up(&lookup).await?;
         if files.is_empty() {
             return Err(RpcError::refused(
                 UNIMPLEMENTED,
                 format!("the server has no `{symbol}`"),
             ));
         }
+        // The list grows during the loop, because an imported file has imports of its own.
         let mut next = 0;
         while let Some(imports) = files.get(next).map(|file| file.dependency.clone()) {
             for import in imports {
                 if files.len() >= MAX_LOOKUPS || files.iter().any(|file| file.name() == import) {
                     continue;
                 }
-                let (file, symbol) = (Some(import.clone()), None);
-                let found = self.look_up(&Lookup { file, symbol }).await?.into_iter().next();
+                let lookup = Lookup {
+                    file: Some(import.clone()),
+                    symbol: None,
+                };
+                let found = self.look_up(&lookup).await?.into_iter().next();
                 // Servers built with gogoproto lack or rename the files that only define options.
                 let mut found = found.unwrap_or_default();
                 found.name = Some(import);
@@ -262,10 +282,9 @@ impl Call<'_> {
             true => self.connection.fetch_detached(request, MAX_BODY).await?,
             false => self.connection.fetch(request, MAX_BODY).await?,
         };
-        let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-        let code = header("grpc-status").and_then(|code| code.parse::<i64>().ok());
+        let code = header_text(&headers, "grpc-status").and_then(|code| code.parse::<i64>().ok());
         if let Some(code @ 1..) = code {
-            let message = header("grpc-message").unwrap_or_default();
+            let message = header_text(&headers, "grpc-message").unwrap_or_default();
             return Err(RpcError::refused(code, format!("{method}: {message}")));
         }
         // A message starts with a compression flag and its length.
@@ -273,9 +292,20 @@ impl Call<'_> {
             (Some(0), Some((&[0, a, b, c, d], rest))) => rest.get(..u32::from_be_bytes([a, b, c, d]) as usize),
             _ => None,
         };
-        let invalid = || RpcError::invalid_response(format!("{source}: no gRPC message; received {}", quote(&body)));
-        message.map(<[u8]>::to_vec).ok_or_else(invalid)
+        let Some(message) = message else {
+            let detail = format!("{source}: no gRPC message; received {}", quote(&body));
+            return Err(RpcError::invalid_response(detail));
+        };
+        Ok(message.to_vec())
     }
+}
+
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+fn invalid_response_of(method: &str, reason: impl std::fmt::Display) -> RpcError {
+    RpcError::invalid_response(format!("invalid response of {method}: {reason}"))
 }
 
 #[cfg(test)]

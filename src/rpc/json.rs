@@ -23,15 +23,17 @@ pub(crate) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError>
 /// Puts quotation marks around each number in a JSON text for which `should_quote` is true.
 pub(crate) fn quote_numbers(json: &[u8], should_quote: fn(&str) -> bool) -> Cow<'_, [u8]> {
     let mut quoted = Vec::new();
-    let (mut copied, mut at, mut is_in_string) = (0, 0, false);
+    let mut copied = 0;
+    let mut at = 0;
+    let mut is_in_string = false;
     while let Some(byte) = json.get(at) {
         let mut length = 1;
         match byte {
             b'"' => is_in_string = !is_in_string,
+            // An escaped quotation mark does not end the string.
             b'\\' => length = 2,
             b'-' | b'0'..=b'9' if !is_in_string => {
-                let is_in_number = |byte: &&u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
-                length = json[at..].iter().take_while(is_in_number).count();
+                length = json[at..].iter().take_while(|byte| is_in_number(**byte)).count();
                 let number = &json[at..at + length];
                 if str::from_utf8(number).is_ok_and(should_quote) {
                     quoted.extend([&json[copied..at], b"\"", number, b"\""].concat());
@@ -46,6 +48,10 @@ pub(crate) fn quote_numbers(json: &[u8], should_quote: fn(&str) -> bool) -> Cow<
         0 => Cow::Borrowed(json),
         _ => Cow::Owned([&quoted, &json[copied..]].concat()),
     }
+}
+
+fn is_in_number(byte: u8) -> bool {
+    byte.is_ascii_digit() || b"+-.eE".contains(&byte)
 }
 
 /// How many bytes of a response an error message quotes.
@@ -125,15 +131,27 @@ pub(crate) fn parse_responses<T: DeserializeOwned>(
     // A node that rejects a batch responds with a single error.
     if body.trim_ascii_start().starts_with(b"{") {
         let result = from_json::<Response<T>>(body)?.into_result()?;
-        let single = || RpcError::invalid_response("the node sent a single response to a batch request");
-        return (count == 1).then(|| vec![Ok(result)]).ok_or_else(single);
+        if count != 1 {
+            return Err(RpcError::invalid_response(
+                "the node sent a single response to a batch request",
+            ));
+        }
+        return Ok(vec![Ok(result)]);
     }
+    // JSON-RPC allows the responses of a batch in any order.
     let responses = from_json::<Vec<Response<T>>>(body)?.into_iter();
     let mut by_id: BTreeMap<_, _> = responses.map(|response| (response.id.as_u64(), response)).collect();
-    let missing = |id| RpcError::invalid_response(format!("no response to request {id} in a batch of {count}"));
-    Ok((0..count as u64)
-        .map(|id| by_id.remove(&Some(id)).ok_or_else(|| missing(id))?.into_result())
-        .collect::<Vec<_>>())
+    let mut results = Vec::with_capacity(count);
+    for id in 0..count as u64 {
+        let result = match by_id.remove(&Some(id)) {
+            Some(response) => response.into_result(),
+            None => Err(RpcError::invalid_response(format!(
+                "no response to request {id} in a batch of {count}"
+            ))),
+        };
+        results.push(result);
+    }
+    Ok(results)
 }
 
 /// Parses a JSON-RPC response and returns its result, which may be `null`.

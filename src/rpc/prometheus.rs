@@ -56,11 +56,11 @@ fn select_samples<'a>(page: &'a str, selector: &MetricSelector) -> Result<BTreeM
     for line in page.lines().filter(|line| parse_name(line) == Some(&selector.name)) {
         // Skipping the line would give a wrong sum.
         let Sample { labels, value, .. } = parse_sample(line).ok_or_else(|| format!("invalid sample `{line:.200}`"))?;
-        if selector
+        let is_selected = selector
             .labels
             .iter()
-            .all(|(name, wanted)| labels.get(name.as_str()) == Some(wanted))
-        {
+            .all(|(name, wanted)| labels.get(name.as_str()) == Some(wanted));
+        if is_selected {
             samples.entry(trialnet_model::hash64(labels)).or_default().push(value);
         }
     }
@@ -83,6 +83,7 @@ fn explain_missing(page: &str, wanted: &str) -> Reading {
     }
     // The most likely mistake is a missing or wrong namespace, followed by a typo.
     let unprefixed = wanted.split_once('_').map_or(wanted, |(_, rest)| rest);
+    // Show one series of each other metric, but all of the wanted one, whose labels did not match.
     lines.dedup_by(|next, kept| next.0 == kept.0 && next.0 != wanted);
     lines.sort_by_cached_key(|(name, _)| (!name.contains(unprefixed), strsim::levenshtein(name, wanted)));
     let similar = lines.iter().take(3).filter_map(|(_, line)| parse_sample(line));
@@ -94,9 +95,14 @@ fn explain_missing(page: &str, wanted: &str) -> Reading {
 
 /// Returns whether a metric only decreases when it is reset. Without a `TYPE` line for the name, its suffix decides.
 fn is_counter(page: &str, name: &str) -> bool {
-    let has_type = |kind: &str| page.contains(&format!("# TYPE {name} {kind}"));
+    if page.contains(&format!("# TYPE {name} counter")) {
+        return true;
+    }
+    if page.contains(&format!("# TYPE {name} gauge")) {
+        return false;
+    }
     let suffix = name.rsplit('_').next().unwrap_or_default();
-    has_type("counter") || !has_type("gauge") && ["total", "count", "sum", "bucket"].contains(&suffix)
+    ["total", "count", "sum", "bucket"].contains(&suffix)
 }
 
 #[cfg(test)]

@@ -91,8 +91,11 @@ impl QueryClient {
         decode: impl FnOnce(&Value) -> Result<T, RpcError>,
     ) -> Result<Option<T>, RpcError> {
         let Some(query) = query else { return Ok(None) };
-        let decode = |response: &Value| decode(find(response, &query.pointer)?).map(Some);
-        self.connection.send_with(&query.request, &self.variables, decode).await
+        self.connection
+            .send_with(&query.request, &self.variables, |response| {
+                decode(find(response, &query.pointer)?).map(Some)
+            })
+            .await
     }
 
     /// Sends `query` with one more template variable. Returns `None` if the response or the queried value is `null`.
@@ -102,14 +105,22 @@ impl QueryClient {
         (name, value): (&str, Value),
         decode: impl FnOnce(&Value) -> Result<T, RpcError>,
     ) -> Result<Option<T>, RpcError> {
-        let decode = |response: &Value| {
-            if response.is_null() || response.pointer(&query.pointer).is_some_and(Value::is_null) {
-                return Ok(None);
-            }
-            decode(find(response, &query.pointer)?).map(Some)
-        };
         let variables = self.variables.clone().with(name, &value);
-        self.connection.send_with(&query.request, &variables, decode).await
+        self.connection
+            .send_with(&query.request, &variables, |response| {
+                if response.is_null() || response.pointer(&query.pointer).is_some_and(Value::is_null) {
+                    return Ok(None);
+                }
+                decode(find(response, &query.pointer)?).map(Some)
+            })
+            .await
+    }
+
+    /// Sends the `block` query. Returns `None` if the node has no block at `height`.
+    async fn query_header(&self, block: &BlockQuery, height: u64) -> Result<Option<Header>, RpcError> {
+        let variable = ("height", height.into());
+        self.look_up(&block.query, variable, |found| parse_header(block, height, found))
+            .await
     }
 
     /// Sends the `height` query, if there is one. A failed command does not tell whether the node is down, which the
@@ -141,12 +152,13 @@ impl QueryClient {
 
     /// Submits a transaction that is built from one more template variable, and returns its hash.
     async fn submit(&self, send: &SendTxQuery, (name, value): (&str, Value)) -> Result<String, RpcError> {
-        let decode = |response: &Value| {
-            check_code(response, send.code.as_deref())?;
-            text(find(response, &send.query.pointer)?)
-        };
         let variables = self.variables.clone().with(name, &value);
-        self.connection.send_with(&send.query.request, &variables, decode).await
+        self.connection
+            .send_with(&send.query.request, &variables, |response| {
+                check_code(response, send.code.as_deref())?;
+                text(find(response, &send.query.pointer)?)
+            })
+            .await
     }
 
     /// Returns the result of the transaction with the hash `id`, whether or not its block is final.
@@ -159,15 +171,8 @@ impl QueryClient {
 
     /// Queries the transaction with the hash `id`.
     async fn find_tx(&self, tx: &TxQuery, id: &str) -> Result<Option<Committed>, RpcError> {
-        let decode = |found: &Value| {
-            let height = find(found, &tx.height)?;
-            let height = (!height.is_null()).then(|| number(height)).transpose()?;
-            // Some chains report a pending transaction at height 0.
-            let height = height.filter(|height| *height > 0);
-            let code = tx.code.as_ref().map(|code| number(find(found, code)?));
-            height.map(|height| Ok((height, code.unwrap_or(Ok(0))?))).transpose()
-        };
-        let found = match self.look_up(&tx.query, ("hash", id.into()), decode).await {
+        let response = self.look_up(&tx.query, ("hash", id.into()), |found| parse_height_and_code(tx, found));
+        let found = match response.await {
             Err(error) if is_not_found(&error) => None,
             Err(RpcError::Refused { message, .. }) if tx.not_found.iter().any(|text| message.contains(text)) => None,
             found => found?.flatten(),
@@ -203,16 +208,21 @@ impl NodeClient for QueryClient {
             let queries = &self.queries;
             let mut status = Status::default();
             let overridden = queries.height.is_some() && queries.version.is_some() && queries.syncing.is_some();
-            if let Some(builtin) = self.builtin.as_ref().filter(|_| !overridden) {
+            if !overridden && let Some(builtin) = &self.builtin {
                 status = builtin.status().await?;
             }
             if let Some(height) = self.query_height().await? {
-                (status.height, status.earliest, status.hash) = (height, height.min(1), String::new());
+                status.height = height;
+                status.earliest = height.min(1);
+                status.hash.clear();
             }
+            // These two queries are sent separately, by `version` and `is_syncing`.
             if queries.version.is_some() {
                 status.version.clear();
             }
-            status.catching_up &= queries.syncing.is_none();
+            if queries.syncing.is_some() {
+                status.catching_up = false;
+            }
             status.finalized = self.query_finalized(status.height).await?;
             if queries.block.is_some() {
                 // The built-in client's hash need not be the one that the block query returns.
@@ -231,10 +241,9 @@ impl NodeClient for QueryClient {
 
     fn is_syncing(&self) -> Option<RpcFuture<'_, bool>> {
         let query = self.queries.syncing.as_ref()?;
-        // Some chains return their sync progress instead of `true`.
-        let is_set = |value: &Value| Ok(!matches!(value, Value::Null | Value::Bool(false)));
         Some(Box::pin(async move {
-            Ok(self.query(Some(query), is_set).await?.unwrap_or_default())
+            let is_syncing = self.query(Some(query), |value| Ok(means_syncing(value))).await?;
+            Ok(is_syncing.unwrap_or_default())
         }))
     }
 
@@ -246,16 +255,14 @@ impl NodeClient for QueryClient {
                 (None, None) => return Ok(Vec::new()),
             };
             let from = from.max(to.saturating_sub(MAX_HEADERS - 1));
-            let fetch = |height: u64| {
-                let decode = move |found: &Value| parse_header(block, height, found);
-                self.look_up(&block.query, ("height", height.into()), decode)
-            };
             let heights: Vec<_> = (from..=to).collect();
             let mut size = BatchSize::up_to(CONCURRENT_REQUESTS);
             let mut headers = Vec::new();
             while headers.len() < heights.len() {
-                let (began, batch) = (Instant::now(), size.select(&heights[headers.len()..]));
-                for response in join_all(batch.iter().copied().map(fetch)).await {
+                let began = Instant::now();
+                let batch = size.select(&heights[headers.len()..]);
+                let requests = batch.iter().copied().map(|height| self.query_header(block, height));
+                for response in join_all(requests).await {
                     match response {
                         Ok(Some(header)) => headers.push(header),
                         Err(error) if headers.is_empty() => return Err(error),
@@ -275,18 +282,12 @@ impl NodeClient for QueryClient {
             let state = block.and_then(|block| Some((&block.query, block.state.as_ref()?)));
             match (state, &self.builtin) {
                 (Some((query, state)), _) => {
-                    // A node that prunes only its states returns old blocks without them.
-                    let decode = |found: &Value| {
-                        Some(find(found, state)?)
-                            .filter(|state| !state.is_null())
-                            .map(hash)
-                            .transpose()
+                    let response = self.look_up(query, ("height", height.into()), |found| parse_state(found, state));
+                    let Some(hash) = response.await?.flatten() else {
+                        let message = format!("the state of block {height} is not available");
+                        return Err(RpcError::refused(0, message));
                     };
-                    let found = self.look_up(query, ("height", height.into()), decode).await?;
-                    found
-                        .flatten()
-                        .map(Some)
-                        .ok_or_else(|| RpcError::refused(0, format!("the state of block {height} is not available")))
+                    Ok(Some(hash))
                 }
                 (None, Some(builtin)) => builtin.app_state(height).await,
                 (None, None) => Ok(None),
@@ -330,9 +331,10 @@ impl NodeClient for QueryClient {
             let Some(list) = &self.queries.signers else {
                 return self.builtin("participants")?.participants(height).await;
             };
-            let decode = |found: &Value| parse_validators(list, found);
-            let found = self.look_up(&list.query, ("height", height.into()), decode).await?;
-            let signers = found.ok_or_else(|| RpcError::no_block(height))?;
+            let response = self.look_up(&list.query, ("height", height.into()), |found| {
+                parse_validators(list, found)
+            });
+            let signers = response.await?.ok_or_else(|| RpcError::no_block(height))?;
             Ok(Participants {
                 signers: signers.into_iter().map(|signer| signer.address).collect(),
                 ..Participants::default()
@@ -342,13 +344,8 @@ impl NodeClient for QueryClient {
 
     fn peers(&self) -> RpcFuture<'_, Peers> {
         Box::pin(async move {
-            let count = |value: &Value| match value {
-                Value::Array(list) => Ok(list.len() as u64),
-                Value::Object(table) => Ok(table.len() as u64),
-                one => number(one),
-            };
             let names = Vec::new();
-            match self.query(self.queries.peers.as_ref(), count).await? {
+            match self.query(self.queries.peers.as_ref(), parse_count).await? {
                 Some(count) => Ok(Peers { count, names }),
                 None => self.builtin("peers")?.peers().await,
             }
@@ -357,12 +354,14 @@ impl NodeClient for QueryClient {
 
     fn validators(&self, height: Option<u64>) -> RpcFuture<'_, ValidatorSet> {
         Box::pin(async move {
-            let Some(list) = self.queries.validators.as_ref().filter(|_| height.is_none()) else {
-                return self.builtin("validators")?.validators(height).await;
+            let list = match &self.queries.validators {
+                // The query has no variable for a height, so it returns only the latest set.
+                Some(list) if height.is_none() => list,
+                _ => return self.builtin("validators")?.validators(height).await,
             };
             let height = self.status().await?.height;
-            let decode = |found: &Value| parse_validators(list, found);
-            let validators = self.query(Some(&list.query), decode).await?.unwrap_or_default();
+            let response = self.query(Some(&list.query), |found| parse_validators(list, found));
+            let validators = response.await?.unwrap_or_default();
             Ok(ValidatorSet { height, validators })
         })
     }
@@ -384,16 +383,10 @@ impl NodeClient for QueryClient {
 
     fn read_key<'a>(&'a self, key: &'a str) -> RpcFuture<'a, String> {
         Box::pin(async move {
-            let query = self
-                .queries
-                .read_key
-                .as_ref()
-                .ok_or_else(|| RpcError::unsupported("read_key"))?;
-            let decode = |value: &Value| {
-                let text = value.as_str().map(str::to_owned);
-                text.ok_or_else(|| RpcError::invalid_value(value, "a string"))
+            let Some(query) = &self.queries.read_key else {
+                return Err(RpcError::unsupported("read_key"));
             };
-            match self.look_up(query, ("key", key.into()), decode).await {
+            match self.look_up(query, ("key", key.into()), parse_string).await {
                 Err(error) if is_not_found(&error) => Ok(String::new()),
                 found => Ok(found?.unwrap_or_default()),
             }
@@ -412,15 +405,16 @@ impl NodeClient for QueryClient {
             let Some(block @ BlockQuery { txs: Some(txs), .. }) = &self.queries.block else {
                 return self.builtin("block_txs")?.block_txs(height).await;
             };
-            let decode = |found: &Value| {
+            let response = self.look_up(&block.query, ("height", height.into()), |found| {
                 let Header { hash, parent, .. } = parse_header(block, height, found)?;
-                // An empty list may be omitted.
-                let txs = found.pointer(txs).and_then(Value::as_array).into_iter().flatten();
-                let txs = txs.map(text).collect::<Result<_, _>>()?;
+                let txs = match found.pointer(txs) {
+                    Some(Value::Array(list)) => list.iter().map(text).collect::<Result<_, _>>()?,
+                    // An empty list may be omitted.
+                    _ => Vec::new(),
+                };
                 Ok(BlockTxs { hash, parent, txs })
-            };
-            let found = self.look_up(&block.query, ("height", height.into()), decode).await?;
-            found.ok_or_else(|| RpcError::no_block(height))
+            });
+            response.await?.ok_or_else(|| RpcError::no_block(height))
         })
     }
 
@@ -479,41 +473,102 @@ fn parse_header(block: &BlockQuery, height: u64, found: &Value) -> Result<Header
     })
 }
 
+/// Returns the state hash at the JSON pointer `at` of a block, if the block has one.
+fn parse_state(block: &Value, at: &str) -> Result<Option<String>, RpcError> {
+    let state = find(block, at)?;
+    // A node that prunes only its states returns old blocks without them.
+    if state.is_null() {
+        return Ok(None);
+    }
+    hash(state).map(Some)
+}
+
+/// Returns the height and the result code of a transaction; `None` if it is in no block.
+fn parse_height_and_code(query: &TxQuery, found: &Value) -> Result<Option<(u64, u64)>, RpcError> {
+    let height = find(found, &query.height)?;
+    if height.is_null() {
+        return Ok(None);
+    }
+    let height = number(height)?;
+    // Some chains report a pending transaction at height 0.
+    if height == 0 {
+        return Ok(None);
+    }
+    let code = match &query.code {
+        Some(code) => number(find(found, code)?)?,
+        None => 0,
+    };
+    Ok(Some((height, code)))
+}
+
 fn parse_validators(query: &ValidatorsQuery, found: &Value) -> Result<Vec<Validator>, RpcError> {
-    let list = found.as_array();
-    let parse = |entry: &Value| {
+    let Some(list) = found.as_array() else {
+        return Err(RpcError::invalid_value(found, "a list"));
+    };
+    let mut validators = Vec::new();
+    for entry in list {
         let id = text(find(entry, &query.id)?)?;
-        let power = query.power.as_ref().map(|power| number(find(entry, power)?));
-        Ok(Validator {
+        let power = match &query.power {
+            Some(power) => number(find(entry, power)?)?,
+            None => 1,
+        };
+        validators.push(Validator {
             address: id.to_uppercase(),
             key: id,
-            power: power.unwrap_or(Ok(1))?,
-        })
-    };
-    let list = list.ok_or_else(|| RpcError::invalid_value(found, "a list"))?;
-    list.iter().map(parse).collect()
+            power,
+        });
+    }
+    Ok(validators)
+}
+
+/// Parses a number, or counts the entries of a list or a table.
+fn parse_count(value: &Value) -> Result<u64, RpcError> {
+    match value {
+        Value::Array(list) => Ok(list.len() as u64),
+        Value::Object(table) => Ok(table.len() as u64),
+        one => number(one),
+    }
+}
+
+/// Like [`text`], but rejects a number.
+fn parse_string(value: &Value) -> Result<String, RpcError> {
+    match value {
+        Value::String(text) => Ok(text.clone()),
+        _ => Err(RpcError::invalid_value(value, "a string")),
+    }
+}
+
+fn means_syncing(value: &Value) -> bool {
+    // Some chains return their sync progress instead of `true`.
+    !matches!(value, Value::Null | Value::Bool(false))
 }
 
 /// Fails unless the number that the JSON `pointer` locates in `response`, if there is a pointer, is 0.
 pub(crate) fn check_code(response: &Value, pointer: Option<&str>) -> Result<(), RpcError> {
-    match pointer.map_or(Ok(0), |pointer| number(find(response, pointer)?))? {
+    let Some(pointer) = pointer else {
+        return Ok(());
+    };
+    match number(find(response, pointer)?)? {
         0 => Ok(()),
         code => Err(RpcError::refused(code, quote(response.to_string().as_bytes()))),
     }
 }
 
 fn find<'a>(response: &'a Value, at: &str) -> Result<&'a Value, RpcError> {
-    response.pointer(at).ok_or_else(|| {
-        // A long response is quoted only in part, so list the keys of the deepest table that the pointer reaches.
-        let mut parents = at
-            .rmatch_indices('/')
-            .filter_map(|(end, _)| response.pointer(&at[..end]));
-        let table = parents.next().and_then(Value::as_object);
-        let keys = (table.filter(|_| response.to_string().len() > QUOTED_BYTES))
-            .map(|table| truncate(table.keys().map(String::as_str).collect::<Vec<_>>().join(", ")));
-        let keys = keys.map(|keys| format!(" (keys there: {keys})")).unwrap_or_default();
-        RpcError::invalid_response(format!("the response has no value at the JSON pointer `{at}`{keys}"))
-    })
+    if let Some(value) = response.pointer(at) {
+        return Ok(value);
+    }
+    let detail = format!("the response has no value at the JSON pointer `{at}`");
+    // A long response is quoted only in part, so list the keys of the deepest table that the pointer reaches.
+    let deepest = at.rmatch_indices('/').find_map(|(end, _)| response.pointer(&at[..end]));
+    if let Some(Value::Object(table)) = deepest
+        && response.to_string().len() > QUOTED_BYTES
+    {
+        let keys: Vec<_> = table.keys().map(String::as_str).collect();
+        let keys = truncate(keys.join(", "));
+        return Err(RpcError::invalid_response(format!("{detail} (keys there: {keys})")));
+    }
+    Err(RpcError::invalid_response(detail))
 }
 
 fn text(value: &Value) -> Result<String, RpcError> {

@@ -60,18 +60,20 @@ impl RenderedRequest {
                 (String::new(), Value::Null)
             }
         };
-        let header = |(name, value): (&String, &String)| Ok((name.clone(), variables.render(value)?));
-        let headers: Result<_, TemplateError> = request.headers.iter().map(header).collect();
+        let mut headers = Vec::new();
+        for (name, value) in &request.headers {
+            headers.push((name.clone(), variables.render(value)?));
+        }
+        let tls = match &request.tls {
+            Some(tls) => Some(render_tls(tls, variables)?),
+            None => None,
+        };
         Ok(Self {
             path,
             body,
             args,
-            headers: headers?,
-            tls: request
-                .tls
-                .as_deref()
-                .map(|tls| render_tls(tls, variables))
-                .transpose()?,
+            headers,
+            tls,
         })
     }
 
@@ -82,19 +84,23 @@ impl RenderedRequest {
     pub fn header_map(&self) -> Result<HeaderMap, &str> {
         let mut map = HeaderMap::new();
         for (name, value) in &self.headers {
-            let header = name.parse::<HeaderName>().ok().zip(value.parse().ok());
-            let (name, value) = header.ok_or(name.as_str())?;
-            map.insert(name, value);
+            let (Ok(header), Ok(value)) = (name.parse::<HeaderName>(), value.parse()) else {
+                return Err(name);
+            };
+            map.insert(header, value);
         }
         Ok(map)
     }
 }
 
 fn render_tls(tls: &Tls, variables: &Variables) -> Result<Tls, TemplateError> {
-    let render = |template: Option<&str>| template.map(|template| variables.render(template)).transpose();
+    let ca = tls.ca.as_deref().map(|ca| variables.render(ca));
+    let ca = ca.transpose()?;
+    let server_name = tls.server_name.as_deref().map(|name| variables.render(name));
+    let server_name = server_name.transpose()?;
     Ok(Tls {
-        ca: render(tls.ca.as_deref())?,
-        server_name: render(tls.server_name.as_deref())?,
+        ca,
+        server_name,
         insecure_skip_verify: tls.insecure_skip_verify,
     })
 }
@@ -115,8 +121,10 @@ impl Connection {
     /// # Errors
     /// As [`Self::send`], and [`RpcError::Refused`] if the operation's `code` is not 0.
     pub async fn send_operation(&self, operation: &inputs::Operation, variables: &Variables) -> Result<(), RpcError> {
-        let check = |response: &Value| super::query::check_code(response, operation.code.as_deref());
-        self.send_with(&operation.request, variables, check).await
+        self.send_with(&operation.request, variables, |response| {
+            super::query::check_code(response, operation.code.as_deref())
+        })
+        .await
     }
 
     /// Sends a request and returns the unparsed body of its response.
@@ -155,20 +163,24 @@ impl Connection {
     }
 
     async fn receive(&self, request: &Request, variables: &Variables) -> Result<Received, RpcError> {
-        let not_sent = |reason: String| RpcError::not_sent(format!("cannot send `{request}`: {reason}"));
-        let rendered = RenderedRequest::new(request, variables).map_err(|error| not_sent(error.to_string()))?;
+        let rendered = RenderedRequest::new(request, variables).map_err(|error| cannot_send(request, error))?;
         if let Operation::Command { component, .. } = &request.operation {
             return self.run_command(component, rendered.args).await;
         }
-        let mut headers = (rendered.header_map()).map_err(|name| not_sent(format!("invalid header `{name}`")))?;
+        let mut headers = rendered
+            .header_map()
+            .map_err(|name| cannot_send(request, format!("invalid header `{name}`")))?;
         let port = self.to_port(&request.port, rendered.tls)?;
         if let Operation::Grpc {
             method, descriptors, ..
         } = &request.operation
         {
             let call = port.call_grpc(request, method, descriptors.as_deref(), headers, &rendered.body);
-            let (source, body) = (method.clone(), Box::pin(call).await?.to_string().into_bytes());
-            return Ok(Received { source, body });
+            let response = Box::pin(call).await?;
+            return Ok(Received {
+                source: method.clone(),
+                body: response.to_string().into_bytes(),
+            });
         }
         let url = port.url(&rendered.path);
         let sent = match rendered.body {
@@ -181,14 +193,15 @@ impl Connection {
             }
         };
         let (status, _, received) = port.fetch(sent.headers(headers), MAX_BODY).await?;
+        if status.is_success() {
+            return Ok(received);
+        }
         // Some servers send their JSON-RPC errors with an HTTP error status, such as 500. The statuses 502 to 504 mean
         // that the server is unavailable, whatever the body says.
-        let has_json_rpc_error = || {
-            matches!(request.operation, Operation::JsonRpc { .. })
-                && !(502..=504).contains(&status.as_u16())
-                && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }))
-        };
-        if status.is_success() || has_json_rpc_error() {
+        let has_json_rpc_error = matches!(request.operation, Operation::JsonRpc { .. })
+            && !(502..=504).contains(&status.as_u16())
+            && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }));
+        if has_json_rpc_error {
             return Ok(received);
         }
         let message = format!("{}; received {}", received.source, quote(&received.body));
@@ -203,10 +216,11 @@ impl Connection {
             files: std::collections::BTreeMap::new(),
             timeout: self.timeout.into(),
         };
-        let not_sent = |reason: String| RpcError::not_sent(format!("cannot run {source}: {reason}"));
-        let node = self.node.as_ref();
-        let node = node.ok_or_else(|| not_sent("the node accepts no commands".into()))?;
-        let output = node.exec(component, &exec).await.map_err(not_sent)?;
+        let Some(node) = &self.node else {
+            return Err(cannot_run(&source, "the node accepts no commands"));
+        };
+        let output = node.exec(component, &exec).await;
+        let output = output.map_err(|reason| cannot_run(&source, &reason))?;
         let code = match output.exit {
             Exit::Code(0) if output.stdout.starts_with(ExecOutput::CUT) => {
                 return Err(RpcError::too_large(ExecOutput::MAX_STREAM));
@@ -216,7 +230,7 @@ impl Connection {
                 return Ok(Received { source, body });
             }
             // POSIX reserves these codes for a shell that cannot execute or find a program.
-            Exit::Code(126 | 127) => return Err(not_sent(quote(output.stderr.trim().as_bytes()))),
+            Exit::Code(126 | 127) => return Err(cannot_run(&source, &quote(output.stderr.trim().as_bytes()))),
             Exit::Code(code) => code,
             Exit::Signal => -1,
             Exit::TimedOut => {
@@ -228,6 +242,14 @@ impl Connection {
         let message = format!("{source} failed and printed {}", quote(printed.as_bytes()));
         Err(RpcError::refused(code, message))
     }
+}
+
+fn cannot_send(request: &Request, reason: impl std::fmt::Display) -> RpcError {
+    RpcError::not_sent(format!("cannot send `{request}`: {reason}"))
+}
+
+fn cannot_run(command: &str, reason: &str) -> RpcError {
+    RpcError::not_sent(format!("cannot run {command}: {reason}"))
 }
 
 /// Returns whether a number in a response is too precise to be a printed floating-point number. A template gets only
@@ -246,13 +268,14 @@ fn parse_response(request: &Request, body: &[u8], keeps_text: fn(&str) -> bool) 
 
 /// Parses a response as JSON, or else as a string.
 fn parse_text(body: &[u8], keeps_text: fn(&str) -> bool) -> Value {
-    let text = || Value::from(String::from_utf8_lossy(body).trim());
-    match serde_json::from_slice::<Value>(&quote_numbers(body, keeps_text)) {
+    if let Ok(value) = serde_json::from_slice::<Value>(&quote_numbers(body, keeps_text)) {
         // A version such as `1.10`, or a hash of decimal digits, would change as a floating-point number.
-        Ok(value) if value.is_f64() && value.to_string().as_bytes() != body.trim_ascii() => text(),
-        Ok(value) => value,
-        Err(_) => text(),
+        let is_changed = value.is_f64() && value.to_string().as_bytes() != body.trim_ascii();
+        if !is_changed {
+            return value;
+        }
     }
+    Value::from(String::from_utf8_lossy(body).trim())
 }
 
 #[cfg(test)]

@@ -39,8 +39,11 @@ pub fn is_dns_name(name: &str) -> bool {
     let Ok(url) = Url::parse(&format!("https://{name}/")) else {
         return false;
     };
-    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
-    url.domain().is_some() && name.chars().all(is_allowed)
+    url.domain().is_some() && name.chars().all(is_allowed_in_name)
+}
+
+fn is_allowed_in_name(character: char) -> bool {
+    character.is_ascii_alphanumeric() || "-_.".contains(character)
 }
 
 /// Applies the settings of `peer` to an HTTP client; `None` is for a client that does not use TLS.

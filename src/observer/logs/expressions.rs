@@ -110,10 +110,12 @@ impl ExpressionSearch {
             return;
         }
         let unmasked = self.secrets.unmask(line);
+        let mut lines_as_written = vec![&*unmasked];
         // A secret may have several lines, each of which has its own start and end.
-        let has_lines = !self.secrets.is_empty() && unmasked.contains(&b'\n');
-        let inner_lines = has_lines.then(|| unmasked.split(|byte| *byte == b'\n'));
-        for line_as_written in std::iter::once(&*unmasked).chain(inner_lines.into_iter().flatten()) {
+        if !self.secrets.is_empty() && unmasked.contains(&b'\n') {
+            lines_as_written.extend(unmasked.split(|byte| *byte == b'\n'));
+        }
+        for line_as_written in lines_as_written {
             let start = start.min(line_as_written.len());
             for expression in &mut self.expressions {
                 if !expression.has_matched
