@@ -58,14 +58,14 @@ fn find_float(value: &Value, min: f64) -> Option<f64> {
     }
 }
 
-/// Returns the [`outline`] of the scenario's genesis file; `null` if it has none.
+/// Returns the `outline` of the scenario's genesis file; `null` if it has none.
 pub fn scenario_file(network: &Network) -> Value {
     let text = network.overrides.genesis_file.as_deref();
     text.and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default()
 }
 
-/// Stores the [`outline`] of the CometBFT genesis at `path` in `network`, and returns it.
+/// Stores the `outline` of the CometBFT genesis at `path` in `network`, and returns it.
 pub fn load(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
     let file = load_outline(path, network, filter)?;
     file_check::COMETBFT.check(&file)?;

@@ -1,6 +1,6 @@
 //! Runs a scenario in a process of its own, whose network can outlive the caller: a session, or a held run.
 //!
-//! The caller writes an [`Order`] to the process's standard input, and reads [`Message`]s from its standard output.
+//! The caller writes an `Order` to the process's standard input, and reads `Message`s from its standard output.
 //! Until the caller has confirmed that it takes the network over, the run ends as soon as that input is closed.
 
 use std::path::{Path, PathBuf};

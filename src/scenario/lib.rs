@@ -1,4 +1,4 @@
-//! The scenario language: compiles a scenario file to a [`ScenarioPlan`] and reports every problem with its location.
+//! The scenario language: compiles a scenario file to a `ScenarioPlan` and reports every problem with its location.
 //!
 //! There are three stages: `raw` parses tables and values with their spans, `validate` checks their semantics, and
 //! `quorum_analysis` checks the steps against the quorum. The first two continue after a problem, so that all problems
@@ -38,7 +38,7 @@ pub use diag::{Diagnostics, Problem, RenderStyle, Severity, did_you_mean};
 pub use document::standalone::text_of_run;
 pub use editor_schema::editor_schema;
 pub use fault_type::FaultType;
-pub use load::{Inputs, load, load_all, load_all_text, load_file_with, load_text, load_text_with, single_run};
+pub use load::{Inputs, load, load_all, load_all_text, load_file_with, load_text_with, single_run};
 pub use options::Options;
 pub use source::read_source;
 pub use suite::incomplete_bases;

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use toml::de::DeTable;
 use toml_edit::DocumentMut;
-use trialnet_model::Plan;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::normalize;
 
@@ -67,20 +66,6 @@ pub fn load_file_with(path: &Path, inputs: &Inputs, options: &Options) -> Result
     let name = path.display().to_string();
     let text = read_source(path).map_err(|reason| reject_file(&name, &reason))?;
     load_source(&Source::new(&name, &text), Paths::Absolute, inputs, options)
-}
-
-/// Validates the text of a scenario that has a single run, and returns the plan of its first network. `name` is the
-/// file name shown in diagnostics.
-///
-/// # Errors
-/// All problems in the text, as for [`load()`]. Warnings also count as errors; [`load_all_text`] tolerates them.
-pub fn load_text(name: &str, text: &str, options: &Options) -> Result<Plan, Diagnostics> {
-    let runs = load_all_text(name, text, options)?;
-    let LoadedScenario { plan, warnings, .. } = single_run(name, runs)?;
-    if !warnings.is_empty() {
-        return Err(warnings);
-    }
-    Ok(plan.into_first())
 }
 
 /// Validates the text of a scenario. Returns its single run, or one run per `[matrix]` combination. `name` is the file

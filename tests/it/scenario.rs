@@ -24,7 +24,7 @@ fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> 
     {
         return load_for_kubernetes(name, text, seed);
     }
-    trialnet_scenario::load_text(name, text, &options)
+    crate::support::load_text(name, text, &options)
 }
 
 fn load_for_kubernetes(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> {
@@ -33,7 +33,7 @@ fn load_for_kubernetes(name: &str, text: &str, seed: Option<u64>) -> Result<Plan
         backend: BackendKind::Kubernetes,
         chains: &trialnet_chains::BUILTIN,
     };
-    trialnet_scenario::load_text(name, text, &options)
+    crate::support::load_text(name, text, &options)
 }
 
 fn root() -> PathBuf {

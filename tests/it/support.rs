@@ -10,6 +10,7 @@ use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
 use trialnet_model::env;
 use trialnet_model::verdict::Verdict;
+use trialnet_scenario::{Diagnostics, LoadedScenario, Options, load_all_text, single_run};
 
 /// The seed of every random choice unless `TRIALNET_SEED` is set.
 const DEFAULT_SEED: u64 = 1;
@@ -73,10 +74,10 @@ pub(crate) fn load_file(
     path: &Path,
     backend: trialnet_model::BackendKind,
     seed: Option<u64>,
-) -> Result<Vec<trialnet_scenario::LoadedScenario>, trialnet_scenario::Diagnostics> {
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
     trialnet_scenario::load_all(
         path,
-        &trialnet_scenario::Options {
+        &Options {
             seed,
             backend,
             chains: &trialnet_chains::BUILTIN,
@@ -155,4 +156,15 @@ pub(crate) fn assert_verdict(report: &serde_json::Value, expected: Verdict, outp
 /// Returns whether tests update the generated files that they check.
 pub(crate) fn is_blessing() -> bool {
     env::var(env::BLESS).as_deref() == Some("1")
+}
+
+/// Validates the text of a scenario that has a single run, and returns the plan of its first network. Warnings count as
+/// errors.
+pub(crate) fn load_text(name: &str, text: &str, options: &Options) -> Result<trialnet_model::Plan, Diagnostics> {
+    let runs = load_all_text(name, text, options)?;
+    let LoadedScenario { plan, warnings, .. } = single_run(name, runs)?;
+    if !warnings.is_empty() {
+        return Err(warnings);
+    }
+    Ok(plan.into_first())
 }

@@ -402,7 +402,7 @@ pub(crate) fn example() -> (Plan, String, Vec<TimedRecord>) {
     let text = "format = 2\nname = \"example\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole = \
          \"validator\"\ncount = 4\n[[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-1\"], for = \"1s\" }\n\
          [[steps]]\nexpect.recovery = { of = \"victim\", within = \"60s\" }\n";
-    let plan = trialnet_scenario::load_text("example.toml", text, &options(7, false)).unwrap();
+    let plan = crate::support::load_text("example.toml", text, &options(7, false)).unwrap();
     let (_, records) = runtime().block_on(run_trial(plan.clone(), Defect::Nothing, Ms(0)));
     (plan, text.to_owned(), records)
 }
@@ -439,7 +439,7 @@ fn trial(seed: u64, verbose: bool) -> Outcome {
     let mut rng = SeededRng::new(seed);
     let pods = rng.range(0, 2) == 0;
     let (text, planted) = generate_scenario(&mut rng, pods);
-    let plan = match trialnet_scenario::load_text("trial.toml", &text, &options(seed, pods)) {
+    let plan = match crate::support::load_text("trial.toml", &text, &options(seed, pods)) {
         Ok(plan) => plan,
         Err(problems) => {
             if verbose {

@@ -66,7 +66,7 @@ fn inherited_groups_come_first_and_paths_start_at_their_own_file() {
 #[test]
 fn the_text_of_a_run_needs_neither_its_base_nor_the_command_line() {
     let run = load(BASE, "", &[("time", "2s"), ("count", "7")]).unwrap().remove(0);
-    let again = crate::load_text("copy.toml", &run.text, &OPTIONS).unwrap();
+    let again = crate::validate::tests::load_text("copy.toml", &run.text, &OPTIONS).unwrap();
     assert_eq!((again.network.block_time, again.network.nodes.len()), (Ms::secs(2), 7));
     assert_eq!(again.network, run.plan.first().network);
 }

@@ -77,7 +77,7 @@ fn a_seed_of_any_size_replaces_the_old_one() {
             seed: None,
             ..options()
         };
-        let plan = crate::load_text("seeded", &document.to_string(), &options).unwrap();
+        let plan = crate::validate::tests::load_text("seeded", &document.to_string(), &options).unwrap();
         assert_eq!(plan.seed, seed);
         assert_eq!(document.to_plan("seeded", &options).unwrap().seed(), seed);
     }
@@ -111,7 +111,7 @@ fn new_groups_have_the_same_order_in_the_plan_as_in_the_text() {
         document.set(&["network", "groups", "z", "count"], 2);
         document.set(&["network", "groups", "c", "count"], 2);
         let loaded = document.load("x", &options()).unwrap();
-        let from_text = crate::load_text("x", &loaded.text, &options()).unwrap();
+        let from_text = crate::validate::tests::load_text("x", &loaded.text, &options()).unwrap();
         assert_eq!(*loaded.plan.first(), from_text, "{}", loaded.text);
     }
 }

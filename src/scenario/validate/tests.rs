@@ -1,6 +1,6 @@
 use trialnet_model::{BackendKind, Plan};
 
-use crate::{Diagnostics, Options, load_text};
+use crate::{Diagnostics, LoadedScenario, Options, load_all_text, single_run};
 
 /// Returns a scenario with four validators and a full node, followed by `rest`.
 fn scenario(rest: &str) -> String {
@@ -223,4 +223,15 @@ id = "last"
 run.command = "true"
 "#;
     load(&scenario(rest)).unwrap();
+}
+
+/// Validates the text of a scenario that has a single run, and returns the plan of its first network. Warnings count as
+/// errors.
+pub(crate) fn load_text(name: &str, text: &str, options: &Options) -> Result<Plan, Diagnostics> {
+    let runs = load_all_text(name, text, options)?;
+    let LoadedScenario { plan, warnings, .. } = single_run(name, runs)?;
+    if !warnings.is_empty() {
+        return Err(warnings);
+    }
+    Ok(plan.into_first())
 }

@@ -87,7 +87,7 @@ impl Trial {
 
     fn plan(&self, consensus: ConsensusModel) -> Plan {
         let text = format!("{NETWORK}[[steps]]\n{}", self.steps.join("\n[[steps]]\n"));
-        let mut plan = trialnet_scenario::load_text("laws.toml", &text, &options(1, false)).unwrap();
+        let mut plan = crate::support::load_text("laws.toml", &text, &options(1, false)).unwrap();
         plan.network.consensus = consensus;
         plan.invariants.max_finality_stall = plan.network.epoch().map(|epoch| epoch * 12);
         plan.invariants.disabled = plan.network.uncheckable_invariants();

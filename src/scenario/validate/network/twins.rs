@@ -175,8 +175,9 @@ pub(crate) fn check_twin_targets(step: &FaultStep<'_>, fault: &Fault, out: &mut 
 mod tests {
     use trialnet_model::{LinkSet, Plan};
 
+    use crate::Options;
+    use crate::validate::tests::load_text;
     use crate::validate::tests::options;
-    use crate::{Options, load_text};
 
     fn plan(validators: usize, seed: u64, rest: &str) -> Plan {
         let text = format!(
