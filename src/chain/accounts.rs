@@ -47,21 +47,22 @@ pub fn account_key(plan: &Plan, name: &str) -> Key {
 #[must_use]
 pub fn describe_accounts(chain: &dyn Chain, plan: &Plan) -> Value {
     let format = chain.capabilities().accounts;
-    let describe = |(name, balance): (&String, &String)| {
+    let mut accounts = Vec::new();
+    for (name, balance) in &plan.network.overrides.accounts {
         let key = account_key(plan, name);
         let address = match format {
             Some(format) => format.address(plan, name),
             None => format!("0x{}", key.address()),
         };
-        json!({
+        accounts.push(json!({
             "name": name,
             "balance": balance,
             "address": address,
             "private_key": key.private(),
             "public_key": hex::encode(key.compressed_point()),
-        })
-    };
-    plan.network.overrides.accounts.iter().map(describe).collect()
+        }));
+    }
+    Value::Array(accounts)
 }
 
 /// Renders the configuration keys that refer to `accounts`, with the addresses that they have in this run. `plan` must

@@ -77,8 +77,10 @@ pub trait Chain: Send + Sync {
     /// By default, two peers each open a connection to the other. Up to 12 nodes form a full mesh, and in larger
     /// networks each node is a peer of only some of the others.
     fn topology(&self, nodes: &[Node]) -> Vec<(usize, usize)> {
-        let both_ways = |(one, other)| [(one, other), (other, one)];
-        topology::pairs(nodes).into_iter().flat_map(both_ways).collect()
+        topology::pairs(nodes)
+            .into_iter()
+            .flat_map(|(one, other)| [(one, other), (other, one)])
+            .collect()
     }
 
     /// Returns the default limits (`max_stall`, `max_lag`): the longest time without a new block, and the most blocks
@@ -146,9 +148,11 @@ pub fn bft_invariants(network: &Network, failed_round_ms: impl Fn(u64) -> u64) -
         .filter(|node| node.role == Role::Validator && node.power > 0);
     let mut powers: Vec<u128> = validators.map(|node| node.power.into()).collect();
     powers.sort_unstable();
+    let total: u128 = powers.iter().sum();
     // The chain makes progress while the validators that are down hold less than a third of the voting power.
-    let is_tolerated = |count: &usize| 3 * powers[..*count].iter().sum::<u128>() < powers.iter().sum();
-    let rounds = (1..=powers.len().min(5)).take_while(is_tolerated).count();
+    let rounds = (1..=powers.len().min(5))
+        .take_while(|count| 3 * powers[..*count].iter().sum::<u128>() < total)
+        .count();
     let dead: u64 = (0..rounds as u64).map(failed_round_ms).sum();
     let block = network.block_time;
     (Ms(2 * dead + 3 * block.0 + 5_000), default_lag(block))

@@ -108,7 +108,8 @@ impl ValueKind {
     /// # Errors
     /// If the key takes no such value.
     pub fn check(self, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
-        let (text, integer) = (value.as_str(), value.as_i64());
+        let text = value.as_str();
+        let integer = value.as_i64();
         let (fits, expected) = match self {
             Self::Managed(reason) => {
                 let message = format!("`{key}` is set by trialnet: {reason}");
@@ -140,7 +141,9 @@ impl ValueKind {
                 "a block height, or `false` to disable the feature".into(),
             ),
         };
-        let converted = toml::Value::try_from(value).ok().filter(|_| fits);
-        converted.ok_or_else(|| ConfigProblem::wrong_value(key, &expected, value))
+        if fits && let Ok(converted) = toml::Value::try_from(value) {
+            return Ok(converted);
+        }
+        Err(ConfigProblem::wrong_value(key, &expected, value))
     }
 }

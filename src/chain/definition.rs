@@ -75,7 +75,10 @@ pub fn render_network(
     }
     let computed = chain.variables(plan, addresses, outputs)?;
     let described = described.with_computed(&computed);
-    let socket = (definition.components.iter()).find_map(|component| component.socket.as_ref());
+    let socket = definition
+        .components
+        .iter()
+        .find_map(|component| component.socket.as_ref());
     // `trialnet render` runs no jobs, so it has no genesis to edit.
     let has_run = outputs.values().all(|output| output.stdout != PLACEHOLDER.as_bytes());
     let mut rendered = Rendered {
@@ -83,8 +86,12 @@ pub fn render_network(
         ..Rendered::default()
     };
     for (index, node) in plan.network.nodes.iter().enumerate() {
-        let unreserved = || ChainError::new(&node.name, "the backend allocated no address for this node");
-        let reserved = addresses.nodes.get(&node.name).ok_or_else(unreserved)?;
+        let Some(reserved) = addresses.nodes.get(&node.name) else {
+            return Err(ChainError::new(
+                &node.name,
+                "the backend allocated no address for this node",
+            ));
+        };
         let mut variables = described.of_running_node(index);
         if let Some((directory, name)) = reserved.volumes.get(SOCKETS).zip(socket) {
             variables = variables.with("socket", &json!(directory.join(name).to_string_lossy()));
@@ -99,12 +106,16 @@ pub fn render_network(
             overrides::apply_settings(&mut spec, settings, &variables)
                 .map_err(|error| ChainError::of_template(&node.name, &error))?;
         }
-        if let Some(path) = definition.genesis.as_ref().filter(|_| has_run) {
+        if has_run && let Some(path) = &definition.genesis {
             overrides::apply_genesis(&mut spec, path, plan, &variables)?;
         }
-        for component in spec.components.iter_mut().filter(|_| node.double_signs_as().is_some()) {
-            // The node gets these from its validator's volume, and a start must not overwrite them.
-            (component.files).retain(|file| !definition.key_files.iter().any(|key| file.path.starts_with(key)));
+        if node.double_signs_as().is_some() {
+            // The node gets the key files from its validator's volume, and a start must not overwrite them.
+            for component in &mut spec.components {
+                component
+                    .files
+                    .retain(|file| !definition.key_files.iter().any(|key| file.path.starts_with(key)));
+            }
         }
         if let Some(first) = rendered.nodes.first() {
             share_equal_files(&mut spec, first);
@@ -115,7 +126,9 @@ pub fn render_network(
                 .render(template)
                 .map_err(|error| ChainError::of_template(&node.name, &error))?;
             let address = public.to_uppercase();
-            (rendered.keys).insert(node.name.clone(), ValidatorKey { public, address });
+            rendered
+                .keys
+                .insert(node.name.clone(), ValidatorKey { public, address });
         }
         for (name, port) in definition.ports() {
             let payload = match &port.handshake {
@@ -154,13 +167,15 @@ fn render_node(
     variables: &Variables,
     outputs: &JobOutputs,
 ) -> Result<NodeSpec, ChainError> {
-    let failed = |error: TemplateError| ChainError::of_template(&node.name, &error);
     let mut components = Vec::new();
     for component in &definition.components {
         let (component, program) = resolve_component(chain, plan, node, component, None)?;
-        components.push(render_component(&component, program, &node.resources, variables).map_err(failed)?);
+        let rendered = render_component(&component, program, &node.resources, variables)
+            .map_err(|error| ChainError::of_template(&node.name, &error))?;
+        components.push(rendered);
     }
-    let mut files = render_files(&definition.files, variables).map_err(failed)?;
+    let mut files =
+        render_files(&definition.files, variables).map_err(|error| ChainError::of_template(&node.name, &error))?;
     for file in &mut files {
         // Resetting such a file would allow double-signing.
         if definition
@@ -174,7 +189,10 @@ fn render_node(
     }
     let mut from_jobs = jobs::node_files(definition, node, variables, outputs)?;
     from_jobs.retain(|file| files.iter().all(|other| other.path != file.path));
-    let owner = (definition.components.iter()).position(definition::Component::runs_node_version);
+    let owner = definition
+        .components
+        .iter()
+        .position(definition::Component::runs_node_version);
     if let Some(owner) = components.get_mut(owner.unwrap_or(0)) {
         owner.files.extend(files.into_iter().chain(from_jobs));
     }
@@ -216,8 +234,11 @@ fn render_env(
     templates: &BTreeMap<String, String>,
     variables: &Variables,
 ) -> Result<BTreeMap<String, String>, TemplateError> {
-    let render = |(name, template): (&String, &String)| Ok((name.clone(), variables.render(template)?));
-    templates.iter().map(render).collect()
+    let mut env = BTreeMap::new();
+    for (name, template) in templates {
+        env.insert(name.clone(), variables.render(template)?);
+    }
+    Ok(env)
 }
 
 /// Describes a file in a node's home directory that the backend overwrites with `content` each time the node starts.
@@ -244,11 +265,14 @@ pub fn render_files(sources: &BTreeMap<String, FileSource>, variables: &Variable
             FileSource::Template(template) => {
                 let text = template.read().map_err(TemplateError::new)?;
                 let content = variables.render(text)?;
+                if content.trim() == OMIT {
+                    continue;
+                }
                 let has_secret_name = SECRET_NAMES.iter().any(|word| path.contains(word));
-                files.extend((content.trim() != OMIT).then(|| File {
+                files.push(File {
                     secret: template.is_private() || text.contains("private") || has_secret_name,
                     ..file(path, content)
-                }));
+                });
             }
             FileSource::Copy { from } => files.push(File {
                 secret: true,

@@ -30,8 +30,11 @@ pub fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
         Some(Value::String(text)) => text.parse().ok()?,
         Some(value) => value.as_u64()?,
     };
+    if height > MAX_INITIAL_HEIGHT {
+        return None;
+    }
     // CometBFT reads 0 as 1.
-    (height <= MAX_INITIAL_HEIGHT).then_some(height.max(1))
+    Some(height.max(1))
 }
 
 /// Parses a JSON genesis.
@@ -79,7 +82,8 @@ fn load_outline(path: &Path, network: &mut Network, filter: outline::Filter<'_>)
             .map_err(|error| format!("it is not a JSON object: {error}"))?;
     }
     let (file, source) = outline::read(path, filter).map_err(|error| error.to_string())?;
-    (network.overrides.genesis_file, network.overrides.genesis_source) = (Some(file.to_string()), source);
+    network.overrides.genesis_file = Some(file.to_string());
+    network.overrides.genesis_source = source;
     Ok(file)
 }
 
@@ -146,8 +150,10 @@ pub(super) fn unknown_field(document: &Value, path: &str, key: &str) -> PathErro
 
 /// Copies the chain ID and the initial height of a genesis `file` to `network`, unless it already sets them.
 pub fn import(file: &Value, network: &mut Network) {
-    let fields = ["chain_id", "initial_height"].into_iter();
-    for (field, value) in fields.filter_map(|field| Some((field, file.get(field)?.clone()))) {
+    for field in ["chain_id", "initial_height"] {
+        let Some(value) = file.get(field).cloned() else {
+            continue;
+        };
         if field != "chain_id" || network.overrides.chain_id.is_none() {
             network.config.entry(format!("{PREFIX}{field}")).or_insert(value);
         }
@@ -194,10 +200,14 @@ pub fn apply(
     config: &BTreeMap<String, Value>,
     may_add: &dyn Fn(&str) -> bool,
 ) -> Vec<PathError> {
-    let keys = config.iter().filter(|(key, _)| key.starts_with(PREFIX));
-    let mut errors: Vec<PathError> = keys
-        .filter_map(|(key, value)| set(document, optional, key, value, may_add).err())
-        .collect();
+    let mut errors = Vec::new();
+    for (key, value) in config {
+        if key.starts_with(PREFIX)
+            && let Err(error) = set(document, optional, key, value, may_add)
+        {
+            errors.push(error);
+        }
+    }
     if initial_height(config).is_none() {
         let reason = format!("the value must be an integer from 1 to {MAX_INITIAL_HEIGHT}");
         errors.push(PathError::invalid(INITIAL_HEIGHT, reason));
@@ -223,7 +233,12 @@ fn set(
         return Err(PathError::invalid(key, reason));
     }
     let default = path::get(document, at).or_else(|| path::get(optional, at)).cloned();
-    let unknown = (default.is_none() && !may_add(at)).then(|| unknown_field(document, at, key));
+    // `path::entry` adds the field, so this error must be built first.
+    let unknown = if default.is_some() || may_add(at) {
+        None
+    } else {
+        Some(unknown_field(document, at, key))
+    };
     // A path that cannot exist has a more precise error.
     let slot = path::entry(document, PREFIX, key)?;
     if let Some(error) = unknown {

@@ -18,8 +18,9 @@ pub fn node_settings<'a, T>(
 ) -> Result<BTreeMap<&'a str, T>, ChainError> {
     let mut settings = BTreeMap::new();
     for (key, value) in plan.network.config.iter().chain(&node.config) {
-        let invalid = |problem: ConfigProblem| ChainError::of_config(node, format!("`{key}`: {}", problem.message));
-        if let Some(value) = convert(key, value).map_err(invalid)? {
+        let converted = convert(key, value)
+            .map_err(|problem| ChainError::of_config(node, format!("`{key}`: {}", problem.message)))?;
+        if let Some(value) = converted {
             settings.insert(key.as_str(), value);
         }
     }
@@ -34,7 +35,9 @@ pub fn chain_id(plan: &Plan) -> String {
     if let Some(id) = plan.network.overrides.chain_id.as_deref().or(in_genesis) {
         return id.to_owned();
     }
-    let name: String = (plan.network_name().unwrap_or(&plan.scenario))
+    let name: String = plan
+        .network_name()
+        .unwrap_or(&plan.scenario)
         .chars()
         .map(|char| if char.is_ascii_alphanumeric() { char } else { '-' })
         .take(33)
@@ -76,6 +79,8 @@ pub fn json_file(value: &Value) -> String {
 
 /// Returns the validators in the genesis.
 pub fn genesis_validators(plan: &Plan) -> impl Iterator<Item = &Node> {
-    let validator = |node: &&Node| node.role == Role::Validator && node.power > 0;
-    plan.genesis_plan().network.nodes.iter().filter(validator)
+    let nodes = &plan.genesis_plan().network.nodes;
+    nodes
+        .iter()
+        .filter(|node| node.role == Role::Validator && node.power > 0)
 }

@@ -16,23 +16,30 @@ const MAX_MESH_VALIDATORS: usize = 20;
 /// validators, assigned round-robin, and to up to two full nodes that precede it in `nodes`.
 pub fn pairs(nodes: &[Node]) -> Vec<(usize, usize)> {
     let is_small = nodes.len() <= MAX_MESH_NODES;
-    let is_core = |index: &usize| is_small || nodes[*index].role == Role::Validator;
-    let (core, full): (Vec<usize>, Vec<usize>) = (0..nodes.len()).partition(is_core);
+    let (core, full): (Vec<usize>, Vec<usize>) =
+        (0..nodes.len()).partition(|index| is_small || nodes[*index].role == Role::Validator);
     let count = core.len();
-    let is_linked = |step: &usize| count <= MAX_MESH_VALIDATORS || (step.is_power_of_two() && *step <= count / 2);
     let mut pairs = BTreeSet::new();
-    let mut link = |one: usize, other: usize| pairs.insert((one.min(other), one.max(other)));
     for (position, node) in core.iter().enumerate() {
-        for step in (1..count).filter(is_linked) {
-            link(*node, core[(position + step) % count]);
+        for step in 1..count {
+            if count <= MAX_MESH_VALIDATORS || (step.is_power_of_two() && step <= count / 2) {
+                pairs.insert(lower_first(*node, core[(position + step) % count]));
+            }
         }
     }
     for (position, node) in full.iter().enumerate() {
         let validators = core.iter().cycle().skip(2 * position).take(2);
         let earlier = [&full[position.saturating_sub(1)], &full[position / 2]];
-        for peer in validators.chain(earlier).filter(|peer| *peer != node) {
-            link(*node, *peer);
+        for peer in validators.chain(earlier) {
+            // The first full node has no earlier one, and gets itself.
+            if peer != node {
+                pairs.insert(lower_first(*node, *peer));
+            }
         }
     }
     pairs.into_iter().collect()
+}
+
+fn lower_first(one: usize, other: usize) -> (usize, usize) {
+    (one.min(other), one.max(other))
 }

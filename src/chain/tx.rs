@@ -25,19 +25,22 @@ pub fn tx_bytes(
     version: &str,
 ) -> Result<Vec<u8>, ChainError> {
     let capabilities = chain.capabilities();
-    let unsupported = |feature| transaction_error(&tx.id, &format!("this chain does not support {feature}"));
-    let contract = |of, data| {
-        let contracts = capabilities.contracts.ok_or_else(|| unsupported("contracts"))?;
-        Ok(contracts.contract_tx(plan, &tx.id, of, data))
-    };
     match &tx.body {
         TxBody::Raw(text) => {
-            let transactions = capabilities.transactions.ok_or_else(|| unsupported("transactions"))?;
+            let transactions = capabilities
+                .transactions
+                .ok_or_else(|| unsupported(tx, "transactions"))?;
             Ok(transactions.text_tx(plan, &tx.id, text))
         }
-        TxBody::Messages(_) | TxBody::Transfer(_) => Err(unsupported("encoding messages without a node")),
-        TxBody::Code(code) => contract(None, code),
-        TxBody::Call(Call { contract: of, input }) => contract(Some(of), input),
+        TxBody::Messages(_) | TxBody::Transfer(_) => Err(unsupported(tx, "encoding messages without a node")),
+        TxBody::Code(code) => {
+            let contracts = capabilities.contracts.ok_or_else(|| unsupported(tx, "contracts"))?;
+            Ok(contracts.contract_tx(plan, &tx.id, None, code))
+        }
+        TxBody::Call(Call { contract, input }) => {
+            let contracts = capabilities.contracts.ok_or_else(|| unsupported(tx, "contracts"))?;
+            Ok(contracts.contract_tx(plan, &tx.id, Some(contract), input))
+        }
         TxBody::Power { validator, power } => {
             let change = PowerChange {
                 validator: validator.clone(),
@@ -46,6 +49,10 @@ pub fn tx_bytes(
             power_tx(chain, plan, keys, &tx.id, &change, version)
         }
     }
+}
+
+fn unsupported(tx: &Tx, feature: &str) -> ChainError {
+    transaction_error(&tx.id, &format!("this chain does not support {feature}"))
 }
 
 /// Returns the messages in the rendered `message` of a `tx` step: a message, a list, or the JSON text of either.
@@ -83,11 +90,13 @@ pub fn sender(load: &Load, n: u64) -> String {
 pub fn senders(plan: &Plan) -> Vec<String> {
     let plan = plan.genesis_plan();
     let planned = plan.steps.iter().filter(|step| !plan.is_sent(step.index));
-    let spare = (0..plan.network.preparation.senders).map(spare_name);
-    let for_blocks = (0..SENDERS)
-        .filter(|_| plan.network.blocks_need_txs())
-        .map(|slot| sender(&Load::for_blocks(), slot));
-    planned.flat_map(senders_of).chain(for_blocks).chain(spare).collect()
+    let mut names: Vec<String> = planned.flat_map(senders_of).collect();
+    if plan.network.blocks_need_txs() {
+        let load = Load::for_blocks();
+        names.extend((0..SENDERS).map(|slot| sender(&load, slot)));
+    }
+    names.extend((0..plan.network.preparation.senders).map(spare_name));
+    names
 }
 
 fn senders_of(step: &Step) -> Vec<String> {
@@ -101,15 +110,20 @@ fn senders_of(step: &Step) -> Vec<String> {
 /// Returns the senders of the steps that are newer than the genesis, in the order in which they get spare accounts.
 fn late_senders(plan: &Plan) -> Vec<String> {
     let mut names = Vec::new();
-    for step in plan
-        .steps
-        .iter()
-        .filter(|step| plan.is_sent(step.index) || plan.saved_plan().is_some())
-    {
+    for step in &plan.steps {
+        // The genesis of a saved state is older than every step.
+        if !plan.is_sent(step.index) && plan.saved_plan().is_none() {
+            continue;
+        }
         // An account of the scenario or of an operator sends such a transaction.
-        if !matches!(&step.action, Action::Tx(tx)
-            if matches!(tx.body, TxBody::Messages(_) | TxBody::Transfer(_) | TxBody::Power { .. }))
-        {
+        let has_own_account = match &step.action {
+            Action::Tx(tx) => matches!(
+                tx.body,
+                TxBody::Messages(_) | TxBody::Transfer(_) | TxBody::Power { .. }
+            ),
+            _ => false,
+        };
+        if !has_own_account {
             names.extend(senders_of(step));
         }
         let proposals = plan.proposals().filter(|(of, ..)| of.index == step.index);
@@ -126,7 +140,9 @@ fn spare_name(number: usize) -> String {
 /// Returns the name from which the account of `sender` is derived. The genesis precedes a sent step, so its senders use
 /// spare accounts.
 pub fn funded_name(plan: &Plan, sender: &str) -> String {
-    let spare = late_senders(plan).iter().position(|name| name == sender);
+    let Some(number) = late_senders(plan).iter().position(|name| name == sender) else {
+        return sender.to_owned();
+    };
     // The runs whose state this one continues have used the first ones.
     let used = plan
         .genesis_plan()
@@ -134,7 +150,7 @@ pub fn funded_name(plan: &Plan, sender: &str) -> String {
         .preparation
         .senders
         .saturating_sub(plan.network.preparation.senders);
-    spare.map_or_else(|| sender.to_owned(), |number| spare_name(used + number))
+    spare_name(used + number)
 }
 
 /// Returns how many spare accounts the sent steps of `plan` use; 0 if the chain's transactions need no accounts.

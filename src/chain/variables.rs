@@ -50,13 +50,9 @@ impl<'a> NetworkVariables<'a> {
         let mut jobs: BTreeMap<&str, Map<String, Json>> = BTreeMap::new();
         for (name, output) in outputs {
             let (job, node) = name.split_once('/').unwrap_or((name, ""));
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-            let files: BTreeMap<_, _> = output.files.iter().map(|(path, bytes)| (path, text(bytes))).collect();
-            let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
-            let output = json!({ "stdout": stdout.trim(), "stderr": stderr.trim(), "files": files });
+            let output = describe_output(output);
             jobs.entry(node).or_default().insert(job.to_owned(), output);
         }
-        let mut jobs_of = |node: &str| Json::Object(jobs.remove(node).unwrap_or_default());
         let mut dialed = vec![Vec::new(); plan.network.nodes.len()];
         for (from, to) in &plan.network.links {
             dialed[*from].push(*to);
@@ -83,20 +79,21 @@ impl<'a> NetworkVariables<'a> {
             .with("block_time_ms", &plan.network.block_time.0.into())
             .with("config", &describe_config(chain, plan, &BTreeMap::new()))
             .with("tls", &certificate)
-            .with("jobs", &jobs_of(""))
+            .with("jobs", &Json::Object(jobs.remove("").unwrap_or_default()))
             .with_all(&chain.plan_variables(plan));
         let mut invalid_vars = BTreeMap::new();
-        let nodes = plan.network.nodes.iter().enumerate().map(|(index, node)| {
+        let mut nodes = Vec::new();
+        for (index, node) in plan.network.nodes.iter().enumerate() {
             let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
-            (table["index"], table["jobs"]) = (index.into(), jobs_of(&node.name));
+            table["index"] = index.into();
+            table["jobs"] = Json::Object(jobs.remove(node.name.as_str()).unwrap_or_default());
             table["config"] = describe_config(chain, plan, &node.config);
             if !definition.vars.is_empty() {
                 let variables = shared.clone().with("config", &table["config"]);
                 invalid_vars.extend(add_vars(&mut table, &definition.vars, &variables));
             }
-            SharedValue::new(&table)
-        });
-        let nodes: Vec<SharedValue> = nodes.collect();
+            nodes.push(SharedValue::new(&table));
+        }
         let shared = shared.with_shared("nodes", SharedValue::list(nodes.iter().cloned()));
         Self {
             chain,
@@ -162,24 +159,39 @@ impl<'a> NetworkVariables<'a> {
     }
 }
 
+/// Returns the output of a job as an element of the variable `jobs`.
+fn describe_output(output: &JobOutput) -> Json {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let files: BTreeMap<_, _> = output
+        .files
+        .iter()
+        .map(|(path, bytes)| (path, String::from_utf8_lossy(bytes)))
+        .collect();
+    json!({ "stdout": stdout.trim(), "stderr": stderr.trim(), "files": files })
+}
+
 /// Returns the variable `config` of a node with these keys of its `own`. Keys that are yet to be detected have a
 /// placeholder.
 fn describe_config(chain: &dyn Chain, plan: &Plan, own: &BTreeMap<String, Json>) -> Json {
-    let detected = chain.info().detected_keys.iter();
-    let detected = detected.filter(|_| plan.network_has(Capability::GeneratedFiles));
-    let placeholders = detected.map(|key| ((*key).to_owned(), Json::from(PLACEHOLDER)));
-    placeholders
-        .chain(plan.network.config.clone())
-        .chain(own.clone())
-        .collect()
+    let mut config = Map::new();
+    if plan.network_has(Capability::GeneratedFiles) {
+        for key in chain.info().detected_keys {
+            config.insert((*key).to_owned(), PLACEHOLDER.into());
+        }
+    }
+    config.extend(plan.network.config.clone());
+    config.extend(own.clone());
+    Json::Object(config)
+}
+
+fn describe_ed25519_key(plan: &Plan, purpose: Purpose, owner: &str) -> Json {
+    let key = Key::derive(plan.key_seed(), purpose, owner);
+    json!({ "private": key.private_base64(), "public": key.validator().public, "id": key.id() })
 }
 
 fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> Json {
     let node_key = secp256k1::Key::derive(plan.key_seed(), Purpose::Node, &node.name);
-    let ed25519 = |purpose, owner| {
-        let key = Key::derive(plan.key_seed(), purpose, owner);
-        json!({ "private": key.private_base64(), "public": key.validator().public, "id": key.id() })
-    };
     let mut table = json!({
         "name": node.name,
         "group": node.group,
@@ -188,8 +200,8 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
         "start": node.start,
         "version": node.version,
         "keys": {
-            "consensus": ed25519(Purpose::Validator, node.key_owner()),
-            "ed25519": ed25519(Purpose::Node, &node.name),
+            "consensus": describe_ed25519_key(plan, Purpose::Validator, node.key_owner()),
+            "ed25519": describe_ed25519_key(plan, Purpose::Node, &node.name),
             "secp256k1": { "private": node_key.private(), "public": node_key.public() },
             "libp2p": libp2p::describe_identity(plan.key_seed(), &node.name),
         },
@@ -223,12 +235,16 @@ fn add_vars(
 ) -> BTreeMap<String, TemplateError> {
     node["vars"] = json!({});
     let mut pending: Vec<&String> = templates.keys().collect();
+    // A template may fail only because it reads a later one, so retry until a round renders nothing new.
     loop {
-        let (before, mut errors) = (pending.len(), BTreeMap::new());
+        let before = pending.len();
+        let mut errors = BTreeMap::new();
         for name in &pending {
             match variables.clone().with("node", node).render(&templates[*name]) {
                 Ok(text) => node["vars"][name.as_str()] = text.trim().into(),
-                Err(error) => drop(errors.insert((*name).clone(), error)),
+                Err(error) => {
+                    errors.insert((*name).clone(), error);
+                }
             }
         }
         pending.retain(|name| errors.contains_key(*name));
@@ -253,12 +269,16 @@ fn add_addresses(table: &mut Json, reserved: Option<&NodeAddresses>) {
 /// Returns made-up addresses for a plan's nodes, services and links, to check templates before a run.
 #[must_use]
 pub fn placeholder_addresses(chain: &dyn Chain, plan: &Plan) -> Addresses {
-    let (network, mut addresses) = (&plan.network, Addresses::default());
+    let network = &plan.network;
+    let mut addresses = Addresses::default();
     let layout = chain.layout(network);
     let ports = layout.ports.iter().map(|port| (port.name.to_string(), port.number));
     let volumes = layout.volumes.iter().map(|name| (name.clone(), name.into()));
     let proxy = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-    let advertised = (network.peer_port_names().into_iter()).map(|port| (port.to_owned(), proxy));
+    let advertised = network
+        .peer_port_names()
+        .into_iter()
+        .map(|port| (port.to_owned(), proxy));
     let reserved = NodeAddresses {
         ip: Ipv4Addr::LOCALHOST.into(),
         host: Ipv4Addr::LOCALHOST.to_string(),
@@ -267,18 +287,24 @@ pub fn placeholder_addresses(chain: &dyn Chain, plan: &Plan) -> Addresses {
         volumes: volumes.collect(),
     };
     for (from, to) in &network.links {
-        let link = |port: &String| LinkId {
-            from: network.nodes[*from].name.clone(),
-            to: network.nodes[*to].name.clone(),
-            port: port.clone(),
-        };
-        (addresses.links).extend(reserved.advertised.keys().map(|port| (link(port), proxy)));
+        for port in reserved.advertised.keys() {
+            let link = LinkId {
+                from: network.nodes[*from].name.clone(),
+                to: network.nodes[*to].name.clone(),
+                port: port.clone(),
+            };
+            addresses.links.insert(link, proxy);
+        }
     }
     let nodes = network.nodes.iter().map(|node| (node.name.clone(), reserved.clone()));
     addresses.nodes = nodes.collect();
     for Service { name, component, .. } in &plan.services {
         let own = addresses.nodes.entry(name.clone()).or_insert_with(|| reserved.clone());
-        own.ports = (component.ports.iter().map(|(name, port)| (name.clone(), port.number))).collect();
+        own.ports = component
+            .ports
+            .iter()
+            .map(|(name, port)| (name.clone(), port.number))
+            .collect();
     }
     addresses
 }

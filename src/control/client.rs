@@ -72,12 +72,7 @@ impl RunHandle {
             return Self::connect(socket.as_ref()).await;
         }
         let mut runs = Self::list().await?;
-        let describe = |runs: &[Self]| {
-            runs.iter()
-                .map(|run| format!("{} (run {})", run.info.scenario, run.info.run))
-                .join(", ")
-        };
-        let all = describe(&runs);
+        let all = describe_runs(&runs);
         runs.retain(|run| name.is_none_or(|name| run.has_name(name)));
         match (runs.len(), name) {
             (1, _) => Ok(runs.remove(0)),
@@ -88,7 +83,7 @@ impl RunHandle {
             (0, _) => Err(ControlError::new(InfraCode::RunNotFound, "no network is running")),
             _ => Err(ControlError::new(
                 InfraCode::RunAmbiguous,
-                format!("several runs match; name one of {}", describe(&runs)),
+                format!("several runs match; name one of {}", describe_runs(&runs)),
             )),
         }
     }
@@ -144,13 +139,8 @@ impl RunHandle {
 
     /// Reverts the faults with these IDs or, without any, all active faults. Returns when the reverts are verified.
     pub async fn heal(&self, faults: &[String]) -> Result<HealResult, ControlError> {
-        self.post(
-            "heal",
-            &HealRequest {
-                faults: (!faults.is_empty()).then(|| faults.to_vec()),
-            },
-        )
-        .await
+        let faults = if faults.is_empty() { None } else { Some(faults.to_vec()) };
+        self.post("heal", &HealRequest { faults }).await
     }
 
     /// Runs a command in a node, and waits for it to end.
@@ -194,6 +184,12 @@ impl RunHandle {
     async fn post<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, ControlError> {
         read_json(self.http.post(url(route)).json(body)).await
     }
+}
+
+fn describe_runs(runs: &[RunHandle]) -> String {
+    runs.iter()
+        .map(|run| format!("{} (run {})", run.info.scenario, run.info.run))
+        .join(", ")
 }
 
 fn url(route: &str) -> String {

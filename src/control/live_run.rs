@@ -137,16 +137,13 @@ impl LiveRun {
 
     /// Determines whether the process `pid` belongs to this run.
     pub(crate) fn identify_sender(&self, pid: Option<u32>) -> Sender {
-        let is_own = |pid| {
-            self.networks
-                .iter()
-                .any(|(run, _)| trialnet_agent::process::process_table::is_in_run(pid, run))
-        };
-        if pid.is_some_and(is_own) {
-            Sender::Step
-        } else {
-            Sender::External
+        let Some(pid) = pid else { return Sender::External };
+        for (run, _) in &self.networks {
+            if trialnet_agent::process::process_table::is_in_run(pid, run) {
+                return Sender::Step;
+            }
         }
+        Sender::External
     }
 
     pub(crate) async fn status(&self) -> Status {
@@ -183,7 +180,9 @@ impl LiveRun {
             if self.can_overlap(&draft) {
                 break (admission, draft);
             }
-            change = change.or_else(|| self.change.try_lock().ok());
+            if change.is_none() {
+                change = self.change.try_lock().ok();
+            }
             if change.is_some() {
                 break (admission, draft);
             }
@@ -212,9 +211,8 @@ impl LiveRun {
         let mut findings = lock(&self.progress).findings();
         findings.retain(|finding| !known_findings.contains(finding));
         // An action can complete although the judge has a finding about it.
-        if let Some(own) = self
-            .find_worst_finding(draft.network, accepted.index)
-            .filter(|_| state == StepState::Passed)
+        if state == StepState::Passed
+            && let Some(own) = self.find_worst_finding(draft.network, accepted.index)
         {
             state = if own.class == Verdict::Inconclusive {
                 StepState::Inconclusive
@@ -270,16 +268,14 @@ impl LiveRun {
                     "heal".to_owned(),
                     json!(of_sent_steps.into_iter().unique().collect_vec()),
                 );
-                step.extend(plan.network_name().map(|name| ("network".to_owned(), name.into())));
-                let result = self
-                    .run_step(
-                        StepRequest {
-                            step: StepSource::Json(step),
-                            id: None,
-                        },
-                        sender,
-                    )
-                    .await?;
+                if let Some(name) = plan.network_name() {
+                    step.insert("network".to_owned(), name.into());
+                }
+                let request = StepRequest {
+                    step: StepSource::Json(step),
+                    id: None,
+                };
+                let result = self.run_step(request, sender).await?;
                 if result.state != StepState::Passed {
                     return Err(self.explain(InfraCode::RevertFailed, "the revert was not verified"));
                 }
@@ -378,13 +374,9 @@ impl LiveRun {
 
     fn write_replay(&self) {
         let script = self.script();
-        if let Err(error) = trialnet_model::plan::secrets::write_masked(
-            &self.info.run_dir.join(REPLAY),
-            script.replay(
-                self.started.elapsed().into(),
-                self.tail.get().copied().unwrap_or_default(),
-            ),
-        ) {
+        let tail = self.tail.get().copied().unwrap_or_default();
+        let replay = script.replay(self.started.elapsed().into(), tail);
+        if let Err(error) = trialnet_model::plan::secrets::write_masked(&self.info.run_dir.join(REPLAY), replay) {
             tracing::warn!("{error}");
         }
     }
@@ -408,16 +400,16 @@ impl LiveRun {
             let active = control.inspector().map(|network| network.faults()).unwrap_or_default();
             let mut ids: Vec<_> = active.iter().rev().map(|active| active.fault.id.clone()).collect();
             // A repeated fault can also be healed between two occurrences.
-            let pending = plan.repeats.iter().filter(|repeat| !ended.contains(&repeat.fault.id));
-            ids.extend(
-                pending
-                    .filter_map(|repeat| find_sent_fault(plan, &repeat.fault.id))
-                    .map(str::to_owned),
-            );
+            for repeat in &plan.repeats {
+                if !ended.contains(&repeat.fault.id)
+                    && let Some(first) = find_sent_fault(plan, &repeat.fault.id)
+                {
+                    ids.push(first.to_owned());
+                }
+            }
             if let Some(names) = names {
-                let is_named = |id: &String, name: &String| id == name || qualify(plan, id) == *name;
-                ids.retain(|id| names.iter().any(|name| is_named(id, name)));
-                unknown.retain(|name| !ids.iter().any(|id| is_named(id, name)));
+                ids.retain(|id| names.iter().any(|name| is_named(plan, id, name)));
+                unknown.retain(|name| !ids.iter().any(|id| is_named(plan, id, name)));
             }
             selected.push(ids.into_iter().unique().collect());
         }
@@ -464,6 +456,11 @@ impl LiveRun {
     }
 }
 
+/// Returns whether `name` selects the fault `id` of the network of `plan`, with or without the network's name.
+fn is_named(plan: &Plan, id: &str, name: &str) -> bool {
+    id == name || qualify(plan, id) == name
+}
+
 /// If a sent step injects the fault `id`, returns the ID of its first occurrence.
 fn find_sent_fault<'a>(plan: &'a Plan, id: &str) -> Option<&'a str> {
     let repeated_by = plan
@@ -474,7 +471,10 @@ fn find_sent_fault<'a>(plan: &'a Plan, id: &str) -> Option<&'a str> {
     let (step, first) = plan
         .faults()
         .find(|(step, fault)| fault.id == id || repeated_by == Some(step.index))?;
-    plan.is_sent(step.index).then_some(&first.id)
+    if !plan.is_sent(step.index) {
+        return None;
+    }
+    Some(&first.id)
 }
 
 /// Converts the judge's result of a step. `undecided` stands for a step that has none.

@@ -65,12 +65,6 @@ impl Progress {
 
     /// Returns the stage of the network that has got furthest.
     pub(crate) fn stage(&self) -> Stage {
-        let stage_of = |network: &RunState| match network.phase() {
-            _ if network.is_held => Stage::Held,
-            Some(Phase::Settling | Phase::Auditing | Phase::TearingDown) => Stage::Finishing,
-            _ if network.ready.is_some() => Stage::Running,
-            _ => Stage::Starting,
-        };
         self.networks.iter().map(stage_of).max().unwrap_or(Stage::Starting)
     }
 
@@ -89,12 +83,26 @@ impl Progress {
 
     /// Returns where a step that is sent now belongs in the scenario.
     pub(crate) fn position(&self) -> Position {
-        let networks = || self.networks.iter();
-        let last_step = networks().filter_map(|network| network.last_begun_step).max();
+        let last_step = self.networks.iter().filter_map(|network| network.last_begun_step).max();
         Position {
             planned_steps: last_step.map_or(0, |step| step + 1),
-            ended_faults: networks().flat_map(|network| network.ended_faults.clone()).collect(),
+            ended_faults: self
+                .networks
+                .iter()
+                .flat_map(|network| network.ended_faults.clone())
+                .collect(),
             idle: self.last_activity.map(|at| at.elapsed().into()).unwrap_or_default(),
         }
+    }
+}
+
+fn stage_of(network: &RunState) -> Stage {
+    if network.is_held {
+        return Stage::Held;
+    }
+    match network.phase() {
+        Some(Phase::Settling | Phase::Auditing | Phase::TearingDown) => Stage::Finishing,
+        _ if network.ready.is_some() => Stage::Running,
+        _ => Stage::Starting,
     }
 }

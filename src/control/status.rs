@@ -64,8 +64,9 @@ impl Networks {
     pub(crate) fn faults(&self, is_held: bool) -> Vec<FaultStatus> {
         let mut all = Vec::new();
         for network in &self.0 {
-            all.extend(network.faults().into_iter().map(|active| {
-                FaultStatus {
+            for active in network.faults() {
+                let expires_in = if is_held { None } else { active.expires_in };
+                all.push(FaultStatus {
                     id: qualify(network.plan(), &active.fault.id),
                     description: describe_fault(&active.fault),
                     targets: active
@@ -74,9 +75,9 @@ impl Networks {
                         .map(|node| qualify(network.plan(), node))
                         .collect(),
                     age_ms: active.age.0,
-                    ends_in_ms: active.expires_in.filter(|_| !is_held).map(|time| time.0),
-                }
-            }));
+                    ends_in_ms: expires_in.map(|time| time.0),
+                });
+            }
         }
         all
     }
@@ -115,8 +116,11 @@ impl Networks {
         if request.command.is_empty() {
             return Err(ControlError::new(InfraCode::InvalidRequest, "`command` is empty"));
         }
-        let (node, component) = request.node.split_once('.').unzip();
-        let (network, node) = self.find_node(node.unwrap_or(&request.node))?;
+        let (node, component) = match request.node.split_once('.') {
+            Some((node, component)) => (node, Some(component)),
+            None => (request.node.as_str(), None),
+        };
+        let (network, node) = self.find_node(node)?;
         let timeout = request
             .timeout_ms
             .map_or(DEFAULT_EXEC_TIMEOUT, Ms)
@@ -154,8 +158,12 @@ fn summarize_processes(node: &NodeSnapshot) -> NodeState {
     let Some(processes) = &node.processes else {
         return NodeState::Unknown;
     };
-    let has = |state| processes.components.iter().any(|component| component.run == state);
-    match (has(ExecutionState::Gone), has(ExecutionState::Paused)) {
+    let components = &processes.components;
+    let has_gone = components.iter().any(|component| component.run == ExecutionState::Gone);
+    let has_paused = components
+        .iter()
+        .any(|component| component.run == ExecutionState::Paused);
+    match (has_gone, has_paused) {
         (true, _) if !node.was_started => NodeState::NotStarted,
         (true, _) => NodeState::Down,
         (false, true) => NodeState::Paused,

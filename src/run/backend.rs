@@ -45,7 +45,8 @@ pub(crate) fn create_deployer(
     created_cluster: &CreatedCluster,
     records: UnboundedSender<Record>,
 ) -> Arc<dyn Deployer> {
-    let (plan, run_id) = (&scenario.networks()[position], &run_ids[position]);
+    let plan = &scenario.networks()[position];
+    let run_id = &run_ids[position];
     match plan.backend {
         // The simulated backend is not part of the product. Its tests pass it to the engine themselves.
         BackendKind::Local | BackendKind::Memory => {
@@ -54,8 +55,10 @@ pub(crate) fn create_deployer(
             local.fuse_nodes = plan.fuse_nodes();
             local.unconfined_components = trialnet_chains::unconfined_components(&plan.network);
             if let Some(homes) = plan.network.data.state_dir.as_deref().map(StateDir::homes) {
-                let with_home = |name: &NodeName| (name.clone(), homes.join(name));
-                local.lasting_homes = plan.lasting_names().map(with_home).collect();
+                local.lasting_homes = plan
+                    .lasting_names()
+                    .map(|name| (name.clone(), homes.join(name)))
+                    .collect();
                 local.orphan_limits = plan.timeouts.stop_limits();
                 local.address_seed = Some(plan.seed.wrapping_add(position as u64));
             }
@@ -109,15 +112,18 @@ pub fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, options: &R
 
 /// Returns the features with permissions of their own that a plan uses. A step that is sent later may need others.
 pub fn used_features(plan: &Plan) -> BTreeSet<Feature> {
-    let removals = plan.every_fault().flat_map(|fault| fault.disruptions().to_vec());
-    let mut used: BTreeSet<_> = removals
-        .filter_map(|disruption| match disruption {
-            Disruption::Process(ProcessAction::RemovePod(Removal::Evict))
-            | Disruption::KubeNode(KubeNodeAction::Drain) => Some(Feature::Eviction),
-            Disruption::Process(ProcessAction::RemovePod(_)) => Some(Feature::PodDeletion),
-            _ => None,
-        })
-        .collect();
+    let mut used = BTreeSet::new();
+    for fault in plan.every_fault() {
+        for disruption in fault.disruptions().iter() {
+            let feature = match disruption {
+                Disruption::Process(ProcessAction::RemovePod(Removal::Evict))
+                | Disruption::KubeNode(KubeNodeAction::Drain) => Feature::Eviction,
+                Disruption::Process(ProcessAction::RemovePod(_)) => Feature::PodDeletion,
+                _ => continue,
+            };
+            used.insert(feature);
+        }
+    }
     let evicts = plan
         .steps
         .iter()
@@ -125,20 +131,18 @@ pub fn used_features(plan: &Plan) -> BTreeSet<Feature> {
     let has_own_pods = plan
         .target_names()
         .any(|node| plan.node_has(node, Capability::KnownSpec));
-    let others = [
-        (Feature::Eviction, evicts),
-        (Feature::NetworkPolicy, plan.kubernetes.isolation != Isolation::None),
-        (Feature::DisruptionBudget, min_available(plan).is_some()),
-        (
-            Feature::Volumes,
-            has_own_pods && plan.network.persistence == Persistence::Volume,
-        ),
-    ];
-    used.extend(
-        others
-            .into_iter()
-            .filter_map(|(feature, is_used)| is_used.then_some(feature)),
-    );
+    if evicts {
+        used.insert(Feature::Eviction);
+    }
+    if plan.kubernetes.isolation != Isolation::None {
+        used.insert(Feature::NetworkPolicy);
+    }
+    if min_available(plan).is_some() {
+        used.insert(Feature::DisruptionBudget);
+    }
+    if has_own_pods && plan.network.persistence == Persistence::Volume {
+        used.insert(Feature::Volumes);
+    }
     used
 }
 
@@ -152,11 +156,14 @@ pub fn min_available(plan: &Plan) -> Option<(Vec<NodeName>, u32)> {
     if plan.kubernetes.omits_disruption_budget || plan.network.consensus == ConsensusModel::Unknown {
         return None;
     }
-    let votes = |index: &usize| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto;
-    let voting: Vec<usize> = (0..nodes.len()).filter(votes).collect();
+    let voting: Vec<usize> = (0..nodes.len())
+        .filter(|index| plan.ever_validates(&nodes[*index]) && nodes[*index].start == Start::Auto)
+        .collect();
     // The user's objects may have a budget of their own, and Kubernetes refuses to evict a pod that has two.
-    let is_deployed = |index: &usize| plan.kubernetes.is_deployed(&nodes[*index].name);
-    if voting.is_empty() || voting.iter().any(is_deployed) || plan.has_validators_in_several_clusters() {
+    let is_any_deployed = voting
+        .iter()
+        .any(|index| plan.kubernetes.is_deployed(&nodes[*index].name));
+    if voting.is_empty() || is_any_deployed || plan.has_validators_in_several_clusters() {
         return None;
     }
     let nets = nets_of(plan, plan.network.consensus);

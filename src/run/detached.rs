@@ -174,6 +174,7 @@ pub async fn start(
             Message::NotStarted(error) => return Err(error),
         }
     };
+    // This line confirms that the caller takes the network over, so the run outlasts the pipe.
     input.write_all(b"\n").await.context(InfraCode::Control, FAILURE)?;
     Ok(detached)
 }
@@ -246,31 +247,45 @@ async fn run_order(order: Order, messages: &mpsc::UnboundedSender<Message>) -> R
     let _owner = detachment
         .owner
         .map(|owner| AbortOnDropHandle::new(tasks::spawn(follow_owner(Arc::clone(&live), owner))));
-    let forward = |run_dir: &Path, event: &Event| {
-        if messages.is_closed() {
-            return;
-        }
-        drop(messages.send(Message::Event(run_dir.to_owned(), Box::new(event.clone()))));
-        let socket = live.info.control.clone();
-        match event {
-            Event::Record(timed) if timed.record == Record::Ready && detachment.mode == Mode::Session => {
-                unready -= 1;
-                if unready == 0 {
-                    drop(messages.send(Message::Ready(socket)));
-                }
+    let running = Box::pin(launch.run(|run_dir, event| {
+        forward_event(&live, detachment.mode, &mut unready, messages, run_dir, event);
+    }));
+    Ok(running.await)
+}
+
+/// Sends an event to the caller, followed by the last message if the run is now ready or held. `unready` counts the
+/// networks of a session that have yet to become ready.
+fn forward_event(
+    live: &LiveRun,
+    mode: Mode,
+    unready: &mut usize,
+    messages: &mpsc::UnboundedSender<Message>,
+    run_dir: &Path,
+    event: &Event,
+) {
+    if messages.is_closed() {
+        return;
+    }
+    drop(messages.send(Message::Event(run_dir.to_owned(), Box::new(event.clone()))));
+    let socket = live.info.control.clone();
+    match event {
+        Event::Record(timed) if timed.record == Record::Ready && mode == Mode::Session => {
+            *unready -= 1;
+            if *unready == 0 {
+                drop(messages.send(Message::Ready(socket)));
             }
-            Event::Done(report) if run_dir == live.info.run_dir && live.stage() == Stage::Held => {
-                let outcome = RunOutcome {
-                    report: report.clone(),
-                    leftovers: Vec::new(),
-                    run_dir: run_dir.to_owned(),
-                };
-                drop(messages.send(Message::Held(socket, Box::new(outcome))));
-            }
-            _ => {}
         }
-    };
-    Ok(Box::pin(launch.run(forward)).await)
+        // Each network has a report too, but only the one in the run's own directory is final.
+        Event::Done(report) if run_dir == live.info.run_dir && live.stage() == Stage::Held => {
+            let outcome = RunOutcome {
+                report: report.clone(),
+                leftovers: Vec::new(),
+                run_dir: run_dir.to_owned(),
+            };
+            drop(messages.send(Message::Held(socket, Box::new(outcome))));
+        }
+        _ => {}
+    }
 }
 
 /// Interrupts the run if the caller exits without taking it over, and otherwise finishes it after `lifetime`.

@@ -47,7 +47,7 @@ impl EventStore {
             return event;
         };
         let first = self.write_error.is_none();
-        if let (true, RunDirError::Io(error)) = (first, &error) {
+        if first && let RunDirError::Io(error) = &error {
             // The disk may have space again by the time the backend measures it.
             self.disk_full = host::check_write_error(self.run_dir.path(), error);
             if let Some(infra) = self.disk_full.clone() {
@@ -67,9 +67,9 @@ impl EventStore {
         let Some(error) = &self.write_error else { return report };
         // The judge has not heard of a disk that filled up only during teardown.
         let is_reported = report.findings.iter().any(|finding| is_exhaustion(finding.code));
-        let (code, observed) = match self.disk_full.as_ref().filter(|_| !is_reported) {
-            Some(full) => (full.code(), full.to_string()),
-            None => (InfraCode::RunDirectory, with_causes(error)),
+        let (code, observed) = match &self.disk_full {
+            Some(full) if !is_reported => (full.code(), full.to_string()),
+            _ => (InfraCode::RunDirectory, with_causes(error)),
         };
         let finding = Finding {
             code: code.into(),

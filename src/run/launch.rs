@@ -45,8 +45,10 @@ pub async fn run(
 
 /// Returns the run directory that `options` name, or else a new one in the default location.
 fn choose_run_dir(options: &RunOptions, plan: &ScenarioPlan, run_id: &str) -> Result<PathBuf, RunDirError> {
-    let default = || default_path(Path::new("."), plan.name(), SystemTime::now(), run_id);
-    options.run_dir.clone().map_or_else(default, Ok)
+    match &options.run_dir {
+        Some(run_dir) => Ok(run_dir.clone()),
+        None => default_path(Path::new("."), plan.name(), SystemTime::now(), run_id),
+    }
 }
 
 /// A run that is ready to start: its directories exist, but no node runs yet.
@@ -87,9 +89,10 @@ impl Launch {
         let path = choose_run_dir(&options, &plan, &run)?;
         let stored_plan = secrets::mask_plan(&plan);
         let stored_text = secrets::current().mask_str(&loaded.text).into_owned();
-        let outer = match plan.is_combined() {
-            true => Some(RunDir::create_combined(&path, &stored_plan, &stored_text)?),
-            false => None,
+        let outer = if plan.is_combined() {
+            Some(RunDir::create_combined(&path, &stored_plan, &stored_text)?)
+        } else {
+            None
         };
         // Nodes run in other directories.
         let run_dir = std::path::absolute(&path).unwrap_or_else(|_| path.clone());
@@ -131,7 +134,10 @@ impl Launch {
             });
             stores.push(store);
         }
-        stores.extend(outer.map(|directory| EventStore::new(directory, mpsc::unbounded_channel().0)));
+        if let Some(directory) = outer {
+            // No engine reads the records of the whole run, so the channel has no receiver.
+            stores.push(EventStore::new(directory, mpsc::unbounded_channel().0));
+        }
         let info = RunInfo {
             run,
             scenario: plan.name().to_owned(),
@@ -140,7 +146,9 @@ impl Launch {
             detached: mode != Mode::Foreground,
             run_dir,
             control: socket,
-            state_dirs: (plan.networks().iter())
+            state_dirs: plan
+                .networks()
+                .iter()
                 .filter_map(|plan| plan.network.data.state_dir.clone())
                 .collect(),
         };

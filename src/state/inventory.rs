@@ -66,7 +66,9 @@ pub fn check_saved_homes(plan: &Plan, chain: &dyn Chain) -> io::Result<()> {
             }
             home => home.map_err(|error| io::Error::new(error.kind(), format!("in the home of {name}, {error}")))?,
         };
-        if let Some(path) = (inventory.homes.get(name)).and_then(|saved| find_deleted(&home, saved, &data_paths)) {
+        if let Some(saved) = inventory.homes.get(name)
+            && let Some(path) = find_deleted(&home, saved, &data_paths)
+        {
             let message = format!("{} is missing from the home of {name}", quote(&path));
             return Err(io::Error::new(io::ErrorKind::NotFound, message));
         }
@@ -86,7 +88,10 @@ fn list_tree(home: &ConfinedDir) -> Listing {
     while let Some(directory) = pending.pop() {
         let mut names = BTreeSet::new();
         for (name, kind) in home.list(&directory).unwrap_or_default() {
-            let Some(text) = name.to_str().filter(|_| kind.is_dir() || kind.is_file()) else {
+            if !kind.is_dir() && !kind.is_file() {
+                continue;
+            }
+            let Some(text) = name.to_str() else {
                 continue;
             };
             names.insert(text.to_owned());
@@ -105,6 +110,7 @@ fn find_deleted(home: &ConfinedDir, saved: &Listing, data_paths: &[String]) -> O
     let nothing = BTreeSet::new();
     for (directory, saved_names) in saved {
         let names = current.get(directory).unwrap_or(&nothing);
+        // A new file may have replaced the missing ones, as in a compaction.
         if !names.is_subset(saved_names) {
             continue;
         }

@@ -59,8 +59,10 @@ pub struct Manifest {
 #[must_use]
 pub fn hash_copied_genesis(plan: &Plan, specs: &[NodeSpec]) -> Option<String> {
     let definition = plan.network.definition.as_ref()?;
-    let is_copied = |path: &&String| !matches!(definition.files.get(*path), Some(FileSource::Template(_)));
-    let path = definition.genesis.as_ref().filter(is_copied)?;
+    let path = definition.genesis.as_ref()?;
+    if matches!(definition.files.get(path), Some(FileSource::Template(_))) {
+        return None;
+    }
     let mut files = specs.first()?.components.iter().flat_map(|component| &component.files);
     match &files.find(|file| file.path == *path)?.content {
         Content::Bytes(bytes) => Some(hex::encode(Sha256::digest(bytes))),
@@ -106,7 +108,8 @@ fn read_index(path: &Path) -> io::Result<(Manifest, BTreeMap<String, Range<u64>>
     };
     let mut index = BTreeMap::new();
     for entry in entries.map_while(Result::ok) {
-        let (path, start) = (entry.path()?, entry.raw_file_position());
+        let path = entry.path()?;
+        let start = entry.raw_file_position();
         let name = path.to_str().and_then(|path| path.strip_suffix(".tar"));
         let Some(name) = name.filter(|name| manifest.heights.contains_key(*name)) else {
             return Err(reject(&path, "belongs to no node or service"));
@@ -114,7 +117,8 @@ fn read_index(path: &Path) -> io::Result<(Manifest, BTreeMap<String, Range<u64>>
         if !entry.header().entry_type().is_file() {
             return Err(reject(&path, "is not a regular file"));
         }
-        if (index.insert(name.to_owned(), start..start.saturating_add(entry.size()))).is_some() {
+        let range = start..start.saturating_add(entry.size());
+        if index.insert(name.to_owned(), range).is_some() {
             return Err(reject(&path, "occurs twice"));
         }
     }
@@ -163,26 +167,34 @@ pub fn visit_saved_files(
         return Ok(());
     };
     check_saved_homes(plan, chain)?;
-    let index = (!from.is_dir()).then(|| read_index(from)).transpose()?;
-    let open = |name: &str| -> io::Result<SavedFiles> {
-        let Some((_, index)) = &index else {
-            let home = ConfinedDir::open(from)?.open_dir(Path::new("homes").join(name).join(HOME))?;
-            return Ok(SavedFiles::Kept(Selection::new(home, &saved_paths(plan, chain, name))?));
-        };
-        let mut section = Section {
-            file: File::open(from)?,
-            range: index.get(name).ok_or(io::ErrorKind::NotFound)?.clone(),
-            position: 0,
-        };
-        archive::check(&mut section)?;
-        section.rewind()?;
-        Ok(SavedFiles::Packed(section))
-    };
+    let index = if from.is_dir() { None } else { Some(read_index(from)?.1) };
     for name in plan.network.data.heights.keys() {
-        let in_node = |error: io::Error| io::Error::new(error.kind(), format!("in the home of {name}, {error}"));
-        visit(name, open(name).map_err(in_node)?)?;
+        let files = match &index {
+            Some(index) => open_packed(from, index, name),
+            None => open_kept(from, plan, chain, name),
+        };
+        let files = files.map_err(|error| io::Error::new(error.kind(), format!("in the home of {name}, {error}")))?;
+        visit(name, files)?;
     }
     Ok(())
+}
+
+/// Opens and checks the files of the node or service `name` in the archive at `path`.
+fn open_packed(path: &Path, index: &BTreeMap<String, Range<u64>>, name: &str) -> io::Result<SavedFiles> {
+    let mut section = Section {
+        file: File::open(path)?,
+        range: index.get(name).ok_or(io::ErrorKind::NotFound)?.clone(),
+        position: 0,
+    };
+    archive::check(&mut section)?;
+    section.rewind()?;
+    Ok(SavedFiles::Packed(section))
+}
+
+/// Selects the files of the node or service `name` in the directory at `path`, which has kept its homes.
+fn open_kept(path: &Path, plan: &Plan, chain: &dyn Chain, name: &str) -> io::Result<SavedFiles> {
+    let home = ConfinedDir::open(path)?.open_dir(Path::new("homes").join(name).join(HOME))?;
+    Ok(SavedFiles::Kept(Selection::new(home, &saved_paths(plan, chain, name))?))
 }
 
 /// Reads a range of a file as if it were a file of its own.

@@ -158,9 +158,11 @@ impl StateDir {
             self.dir.remove_all(CHECKPOINT)?;
             self.commit_download()?;
         } else if let Some(session) = Self::read_session(&self.path) {
-            match session.is_in_place && self.dir.exists(CHECKPOINT)? {
-                true => self.dir.rename(Path::new(CHECKPOINT), &manifest)?,
-                false => self.dir.remove_all(CHECKPOINT)?,
+            // The checkpoint fits the homes only if the nodes have run in them.
+            if session.is_in_place && self.dir.exists(CHECKPOINT)? {
+                self.dir.rename(Path::new(CHECKPOINT), &manifest)?;
+            } else {
+                self.dir.remove_all(CHECKPOINT)?;
             }
         }
         let has_state = self.dir.exists(&manifest)?;
@@ -250,6 +252,7 @@ impl StateDir {
     /// Moves each downloaded home into place, and then the manifest. It can be repeated after an interruption.
     fn commit_download(&self) -> io::Result<()> {
         let mut names: Vec<_> = self.dir.list(DOWNLOAD)?.into_iter().map(|(name, _)| name).collect();
+        // The manifest marks the download as complete, so it must stay there until all homes have moved.
         names.sort_by_key(|name| name == Path::new(MANIFEST));
         for name in names {
             let to = Path::new(HOMES).join(&name);
@@ -262,8 +265,11 @@ impl StateDir {
     /// Replaces a file, which must survive a power loss of the host.
     fn write_durably(&self, path: &Path, value: &impl Serialize) -> io::Result<()> {
         let json = serde_json::to_vec(&Versioned::new(value))?;
-        let write = |file: &mut File| file.write_all(&json).and_then(|()| file.sync_all());
-        self.dir.replace_file(path, 0o600, write).map(drop)
+        self.dir.replace_file(path, 0o600, |file| {
+            file.write_all(&json)?;
+            file.sync_all()
+        })?;
+        Ok(())
     }
 }
 

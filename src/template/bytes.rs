@@ -39,7 +39,7 @@ pub(crate) fn add_filters(environment: &mut Environment<'_>) {
     environment.add_filter("sign", sign);
 }
 
-fn invalid(reason: impl std::fmt::Display) -> Error {
+pub(crate) fn invalid(reason: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::InvalidOperation, reason.to_string())
 }
 
@@ -50,11 +50,15 @@ fn unknown_algorithm(name: &str, known: &str) -> Error {
 }
 
 fn as_bytes(value: &Value) -> Result<&[u8], Error> {
-    (value.as_bytes()).ok_or_else(|| invalid(format!("expected a text or bytes, found {}", value.kind())))
+    value
+        .as_bytes()
+        .ok_or_else(|| invalid(format!("expected a text or bytes, found {}", value.kind())))
 }
 
 fn as_private_key(value: &Value) -> Result<[u8; 32], Error> {
-    (as_bytes(value)?.try_into()).map_err(|_| invalid("a private key must be 32 bytes; decode it with `fromhex`"))
+    as_bytes(value)?
+        .try_into()
+        .map_err(|_| invalid("a private key must be 32 bytes; decode it with `fromhex`"))
 }
 
 /// Returns a text if the decoded bytes are UTF-8, so that a template can print it.

@@ -20,6 +20,7 @@ use trialnet_model::kubernetes::objects::Change;
 use trialnet_model::plan::command::{CommandLine, ExecOutput};
 
 use self::bech32::bech32_address;
+use self::bytes::invalid;
 pub use self::limits::remember_refusals;
 
 /// The most segments in a dotted key. Documents are serialized and dropped recursively, so their depth needs a bound.
@@ -133,16 +134,22 @@ impl Variables {
     /// Returns these variables with `node`: the element of `nodes` that has this name, if any.
     #[must_use]
     pub fn with_node(mut self, name: &str) -> Self {
-        let node = self.0.get("nodes").and_then(|nodes| nodes.get_attr(name).ok());
-        self.0.extend(node.map(|node| ("node".to_owned(), node)));
+        if let Some(nodes) = self.0.get("nodes")
+            && let Ok(node) = nodes.get_attr(name)
+        {
+            self.0.insert("node".to_owned(), node);
+        }
         self
     }
 
     /// Returns these variables with `service`: the element of `services` that has this name.
     #[must_use]
     pub fn with_service(mut self, name: &str) -> Self {
-        let service = self.0.get("services").and_then(|services| services.get_attr(name).ok());
-        self.0.extend(service.map(|service| ("service".to_owned(), service)));
+        if let Some(services) = self.0.get("services")
+            && let Ok(service) = services.get_attr(name)
+        {
+            self.0.insert("service".to_owned(), service);
+        }
         self
     }
 
@@ -171,9 +178,11 @@ impl Variables {
 
     /// Returns these variables with one more for each key of the JSON object `table`.
     #[must_use]
-    pub fn with_all(self, table: &Json) -> Self {
-        let entries = table.as_object().into_iter().flatten();
-        entries.fold(self, |variables, (name, value)| variables.with(name, value))
+    pub fn with_all(mut self, table: &Json) -> Self {
+        for (name, value) in table.as_object().into_iter().flatten() {
+            self = self.with(name, value);
+        }
+        self
     }
 
     /// Returns these variables with the table `networks`, which holds the variables of each network by name. Adds
@@ -212,16 +221,17 @@ impl Variables {
     pub fn render_json(&self, template: &Json) -> Result<Json, TemplateError> {
         match template {
             Json::String(text) => {
+                // Rendering comes first, because it enforces the limits and reports the errors.
                 let rendered = self.render(text)?;
-                let inner = text.strip_circumfix("{{", "}}");
-                let value = inner.and_then(|inner| TEXT.compile_expression(inner).ok()?.eval(self.context()).ok());
-                let value = value.and_then(|value| serde_json::to_value(value).ok());
-                Ok(value.unwrap_or(Json::String(rendered)))
+                Ok(self.evaluate_expression(text).unwrap_or(Json::String(rendered)))
             }
             Json::Array(list) => list.iter().map(|element| self.render_json(element)).collect(),
             Json::Object(table) => {
-                let entry = |(key, value): (&String, &Json)| Ok((key.clone(), self.render_json(value)?));
-                table.iter().map(entry).collect::<Result<_, _>>().map(Json::Object)
+                let mut rendered = serde_json::Map::new();
+                for (key, value) in table {
+                    rendered.insert(key.clone(), self.render_json(value)?);
+                }
+                Ok(Json::Object(rendered))
             }
             Json::Null | Json::Bool(_) | Json::Number(_) => Ok(template.clone()),
         }
@@ -275,6 +285,14 @@ impl Variables {
         })
     }
 
+    /// Returns the value of `text` if it is exactly one valid `{{ expression }}`.
+    fn evaluate_expression(&self, text: &str) -> Option<Json> {
+        let source = text.strip_circumfix("{{", "}}")?;
+        let expression = TEXT.compile_expression(source).ok()?;
+        let value = expression.eval(self.context()).ok()?;
+        serde_json::to_value(value).ok()
+    }
+
     fn context(&self) -> Value {
         Value::from_object(Table(self.0.clone()))
     }
@@ -301,7 +319,11 @@ impl Variables {
         }
         let depends_on_values = matches!(error.kind(), ErrorKind::UndefinedError | ErrorKind::InvalidOperation);
         let failure = FAILURE.take();
-        let unknown = UNKNOWN.take().filter(|_| depends_on_values && failure.is_none());
+        let mut unknown = UNKNOWN.take();
+        // A lookup can fail harmlessly, as in `is defined`, so it need not be the cause of the error.
+        if !depends_on_values || failure.is_some() {
+            unknown = None;
+        }
         let message = match (&unknown, error.detail()) {
             _ if let Some(message) = failure => message,
             (Some((name, _)), _) => format!("unknown name `{name}`"),
@@ -322,7 +344,8 @@ impl Variables {
 
 /// Splits the rendered text of a command line into commands and their arguments.
 fn split_commands(text: &str) -> Result<Vec<Vec<String>>, TemplateError> {
-    let (mut commands, mut pending) = (Vec::new(), String::new());
+    let mut commands = Vec::new();
+    let mut pending = String::new();
     // A quoted argument may span several lines. Remembering its quote avoids splitting all of them for each line.
     let mut open_quote = "";
     for line in text.replace("\\\n", "").split_inclusive('\n') {
@@ -363,42 +386,42 @@ fn environment(escape: fn(String) -> String) -> Environment<'static> {
         };
         Ok(out.write_str(&escape(text))?)
     });
-    let invalid = |error: &dyn std::fmt::Display| Error::new(ErrorKind::InvalidOperation, error.to_string());
-    environment.add_filter("fromjson", move |state: &State<'_, '_>, text: &str| {
-        limits::charge_for_parsing(state, text.len())?;
-        let parsed = serde_json::from_str(text).map_err(|error| invalid(&error));
-        parsed.map(|json| from_json(&json))
-    });
+    environment.add_filter("fromjson", parse_json);
     environment.add_filter(limits::CHECK_NESTING, limits::check_nesting);
     bytes::add_filters(&mut environment);
-    environment.add_filter("cosmos_address", move |public_key: &str, prefix: &str| {
-        let public_key = hex::decode(public_key).map_err(|error| invalid(&error))?;
-        bech32_address(&public_key, prefix).map_err(|error| invalid(&error))
+    environment.add_filter("cosmos_address", |public_key: &str, prefix: &str| {
+        let public_key = hex::decode(public_key).map_err(invalid)?;
+        bech32_address(&public_key, prefix).map_err(invalid)
     });
     environment.add_filter("rfc3339", |seconds: u32| {
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(seconds.into());
         humantime::format_rfc3339_seconds(time).to_string()
     });
-    environment.add_filter("set_toml", move |state: &State<'_, '_>, text: &str, settings: Value| {
+    environment.add_filter("set_toml", |state: &State<'_, '_>, text: &str, settings: Value| {
         limits::charge_for_parsing(state, text.len() + limits::print(&settings)?.len())?;
-        set_toml(text, &settings).map_err(|error| invalid(&error))
+        set_toml(text, &settings).map_err(invalid)
     });
-    environment.add_filter(
-        "default_toml",
-        move |state: &State<'_, '_>, text: &str, defaults: &str| {
-            limits::charge_for_parsing(state, text.len() + defaults.len())?;
-            let parse = |text: &str| text.parse::<toml::Table>().map_err(|error| invalid(&error));
-            let mut document = parse(text)?;
-            add_missing_keys(&mut document, parse(defaults)?);
-            toml::to_string(&document).map_err(|error| invalid(&error))
-        },
-    );
+    environment.add_filter("default_toml", default_toml);
     environment.add_function("fail", |message: &Value| -> Result<Value, Error> {
         FAILURE.set(Some(limits::print(message)?));
         Err(ErrorKind::InvalidOperation.into())
     });
     environment.add_global("omit", OMIT);
     environment
+}
+
+fn parse_json(state: &State<'_, '_>, text: &str) -> Result<Value, Error> {
+    limits::charge_for_parsing(state, text.len())?;
+    let json = serde_json::from_str(text).map_err(invalid)?;
+    Ok(from_json(&json))
+}
+
+/// Returns the TOML document `text` with the keys of the document `defaults` that it lacks.
+fn default_toml(state: &State<'_, '_>, text: &str, defaults: &str) -> Result<String, Error> {
+    limits::charge_for_parsing(state, text.len() + defaults.len())?;
+    let mut document: toml::Table = text.parse().map_err(invalid)?;
+    add_missing_keys(&mut document, defaults.parse().map_err(invalid)?);
+    toml::to_string(&document).map_err(invalid)
 }
 
 /// Returns the TOML document `text` with the values of `settings`, a table whose keys are dotted paths.
@@ -411,7 +434,8 @@ fn set_toml(text: &str, settings: &Value) -> Result<String, Box<dyn std::error::
             return Err(format!("a key may have at most {MAX_SEGMENTS} dot-separated parts").into());
         }
         let mut sections = path.split('.');
-        let (key, mut table) = (sections.next_back().unwrap_or_default(), &mut document);
+        let key = sections.next_back().unwrap_or_default();
+        let mut table = &mut document;
         for section in sections {
             let inner = table.entry(section).or_insert_with(|| toml::Table::new().into());
             table = inner
@@ -428,7 +452,9 @@ fn add_missing_keys(table: &mut toml::Table, defaults: toml::Table) {
         match (table.get_mut(&key), default) {
             (Some(toml::Value::Table(inner)), toml::Value::Table(defaults)) => add_missing_keys(inner, defaults),
             (Some(_), _) => {}
-            (None, default) => drop(table.insert(key, default)),
+            (None, default) => {
+                table.insert(key, default);
+            }
         }
     }
 }
@@ -443,29 +469,32 @@ fn protect(text: &str) -> String {
     if text.len() > limits::MAX_COMMAND {
         return text.to_owned();
     }
-    let replace = |char| {
-        replacements()
-            .find(|(from, _)| *from == char)
-            .map_or(char, |(_, to)| to)
-    };
-    std::iter::once(VALUE_START).chain(text.chars().map(replace)).collect()
+    let mut protected = String::from(VALUE_START);
+    for char in text.chars() {
+        let replacement = replacements().find(|(from, _)| *from == char);
+        protected.push(replacement.map_or(char, |(_, to)| to));
+    }
+    protected
 }
 
 /// Reverses [`protect`].
 fn unprotect(word: &str) -> String {
-    let restore = |char| {
-        replacements()
-            .find(|(_, to)| *to == char)
-            .map_or(char, |(from, _)| from)
-    };
-    word.chars().filter(|char| *char != VALUE_START).map(restore).collect()
+    let mut restored = String::new();
+    for char in word.chars().filter(|char| *char != VALUE_START) {
+        let replacement = replacements().find(|(_, to)| *to == char);
+        restored.push(replacement.map_or(char, |(from, _)| from));
+    }
+    restored
 }
 
 fn from_json(json: &Json) -> Value {
     match json {
         Json::Null => Value::from(()),
         Json::Bool(value) => Value::from(*value),
-        Json::Number(number) => (number.as_i128().map(Value::from)).unwrap_or_else(|| number.as_f64().into()),
+        Json::Number(number) => match number.as_i128() {
+            Some(integer) => Value::from(integer),
+            None => Value::from(number.as_f64()),
+        },
         Json::String(text) => Value::from(text),
         Json::Array(list) => Value::from_object(List(list.iter().map(from_json).collect())),
         Json::Object(table) => {
@@ -479,17 +508,25 @@ fn from_json(json: &Json) -> Value {
 #[derive(Clone, Debug, Default)]
 struct Table(BTreeMap<String, Value>);
 
+impl Table {
+    /// Returns the placeholder that may stand for the file `name`. Before a run, a job's `files` has one for each
+    /// pattern or directory among its `outputs`.
+    fn find_placeholder(&self, name: &str) -> Option<&Value> {
+        for (pattern, value) in &self.0 {
+            let literal = pattern.split(['*', '?', '[']).next().unwrap_or_default();
+            let is_inside = literal.len() < pattern.len() || name.as_bytes().get(literal.len()) == Some(&b'/');
+            if value.as_str() == Some(PLACEHOLDER) && name.starts_with(literal) && is_inside {
+                return Some(value);
+            }
+        }
+        None
+    }
+}
+
 impl Object for Table {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?;
-        // Before a run, a job's `files` has a placeholder for each pattern or directory among its `outputs`.
-        let may_match = |(pattern, value): &(&String, &Value)| {
-            let literal = pattern.split(['*', '?', '[']).next().unwrap_or_default();
-            let is_inside = literal.len() < pattern.len() || name.as_bytes().get(literal.len()) == Some(&b'/');
-            value.as_str() == Some(PLACEHOLDER) && name.starts_with(literal) && is_inside
-        };
-        let placeholder = || self.0.iter().find(may_match).map(|(_, value)| value);
-        let value = self.0.get(name).or_else(placeholder).cloned();
+        let value = self.0.get(name).or_else(|| self.find_placeholder(name)).cloned();
         match &value {
             Some(value) if value.as_str() == Some(PLACEHOLDER) => READ_PLACEHOLDER.set(true),
             Some(_) => {}
@@ -518,8 +555,7 @@ impl Object for List {
         let Some(name) = key.as_str() else {
             return self.0.get(key.as_usize()?).cloned();
         };
-        let name_of = |element: &Value| Some(element.downcast_object_ref::<Table>()?.0.get("name")?.to_string());
-        let found = (self.0.iter()).find(|element| name_of(element).as_deref() == Some(name));
+        let found = self.0.iter().find(|element| name_of(element).as_deref() == Some(name));
         if found.is_none() {
             UNKNOWN.set(Some((name.to_owned(), self.0.iter().filter_map(name_of).collect())));
         }
@@ -529,6 +565,12 @@ impl Object for List {
     fn enumerate(self: &Arc<Self>) -> Enumerator {
         Enumerator::Seq(self.0.len())
     }
+}
+
+/// Returns the `name` of a list element, if it is a table that has one.
+fn name_of(element: &Value) -> Option<String> {
+    let table = element.downcast_object_ref::<Table>()?;
+    Some(table.0.get("name")?.to_string())
 }
 
 #[cfg(test)]

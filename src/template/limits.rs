@@ -89,11 +89,16 @@ pub(crate) fn guard(template: &str) -> Result<Cow<'_, str>, TemplateError> {
     if template.len() <= MAX_EXPRESSION && !template.contains("namespace") {
         return Ok(template.into());
     }
-    let (mut length, mut assignment, mut branches) = (ExpressionLength::default(), Assignment::default(), 0);
-    let (mut guarded, mut copied) = (String::new(), 0);
+    let mut length = ExpressionLength::default();
+    let mut assignment = Assignment::default();
+    let mut branches = 0;
+    let mut guarded = String::new();
+    let mut copied = 0;
     let tokens = tokenize(template, false, SyntaxConfig::default()).map_while(Result::ok);
     for (index, (token, span)) in tokens.enumerate() {
-        branches += usize::from(matches!(token, Token::Ident("elif")));
+        if matches!(token, Token::Ident("elif")) {
+            branches += 1;
+        }
         if length.add(&token) > MAX_EXPRESSION {
             let limit = format!("the limit of {MAX_EXPRESSION} names, values and operators in one expression");
             return Err(refuse(template, &limit));
@@ -168,7 +173,10 @@ pub(crate) fn check_nesting(state: &State<'_, '_>, variables: &Value) -> Result<
 fn check_levels(state: &State<'_, '_>, value: &Value, levels: usize) -> Result<(), Error> {
     // Trialnet's own tables and lists come from JSON, whose nesting is limited.
     let is_own = value.downcast_object_ref::<Table>().is_some() || value.downcast_object_ref::<List>().is_some();
-    let Some(object) = value.as_object().filter(|_| !is_own) else {
+    if is_own {
+        return Ok(());
+    }
+    let Some(object) = value.as_object() else {
         return Ok(());
     };
     if levels == 0 {
@@ -202,11 +210,15 @@ impl ExpressionLength {
         match token {
             Token::TemplateData(_) | Token::VariableStart | Token::BlockStart => *self = Self::default(),
             Token::VariableEnd | Token::BlockEnd => {}
-            Token::Comma => (self.current, self.longest) = (0, self.longest.max(self.current)),
+            Token::Comma => {
+                self.longest = self.longest.max(self.current);
+                self.current = 0;
+            }
             Token::ParenOpen | Token::BracketOpen | Token::BraceOpen => {
                 self.outer.push((self.current + 1, self.longest));
                 self.enclosing += self.current + 1;
-                (self.current, self.longest) = (0, 0);
+                self.current = 0;
+                self.longest = 0;
             }
             Token::ParenClose | Token::BracketClose | Token::BraceClose => {
                 let inner = self.longest.max(self.current);

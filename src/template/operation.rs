@@ -16,24 +16,24 @@ impl Variables {
     /// `bytes(COUNT)`, which draw from `rng`.
     #[must_use]
     pub fn for_operation(mut self, rng: SeededRng, program: &str, height: u64) -> Self {
-        let invalid = |message: &'static str| Error::new(ErrorKind::InvalidOperation, message);
         let rng = Arc::new(Mutex::new(rng));
-        let (for_choose, for_integer, for_bytes) = (Arc::clone(&rng), Arc::clone(&rng), rng);
+        let for_choose = Arc::clone(&rng);
         let choose = Value::from_function(move |items: Vec<Value>| {
             let chosen = lock(&for_choose).choose(&items).cloned();
-            chosen.ok_or_else(|| invalid("`choose` needs a list that is not empty"))
+            chosen.ok_or_else(|| Error::new(ErrorKind::InvalidOperation, "`choose` needs a list that is not empty"))
         });
+        let for_integer = Arc::clone(&rng);
         let integer = Value::from_function(move |min: i64, max: i64| {
             let offset = lock(&for_integer).between(0, max.max(min).abs_diff(min));
             min.saturating_add_unsigned(offset)
         });
         let bytes = Value::from_function(move |count: usize| match count {
-            0..=MAX_BYTES => Ok(hex::encode(lock(&for_bytes).bytes(count))),
-            _ => Err(invalid("`bytes` gives at most 4 MiB")),
+            0..=MAX_BYTES => Ok(hex::encode(lock(&rng).bytes(count))),
+            _ => Err(Error::new(ErrorKind::InvalidOperation, "`bytes` gives at most 4 MiB")),
         });
-        let functions = [("choose", choose), ("integer", integer), ("bytes", bytes)];
-        self.0
-            .extend(functions.map(|(name, function)| (name.to_owned(), function)));
+        self.0.insert("choose".to_owned(), choose);
+        self.0.insert("integer".to_owned(), integer);
+        self.0.insert("bytes".to_owned(), bytes);
         self.with("program", &program.into()).with("height", &height.into())
     }
 }

@@ -30,51 +30,53 @@ const SUBJECT: &str = "trialnet node";
 /// Returns `ca`, `certificate` and `private_key` in PEM format. The certificate is valid for `localhost`, and for each
 /// host name and IP address in `addresses`. `derive_secret` returns the private key for a common name.
 pub fn describe_certificate(addresses: &Addresses, derive_secret: impl Fn(&str) -> [u8; 32]) -> Value {
-    let [issuer, key] = [ISSUER, SUBJECT].map(|name| SigningKey::from(derive_secret(name)));
-    let describe = || -> der::Result<Value> {
-        let ca = issue((ISSUER, &issuer), 1, (ISSUER, &issuer), basic_constraints(true)?)?;
-        let names = to_extension(&list_names(addresses), false)?;
-        let certificate = issue((ISSUER, &issuer), 2, (SUBJECT, &key), names)?;
-        // RFC 8410, section 7.
-        let private = OctetStringRef::new(key.as_bytes())?.to_der()?;
-        let algorithm = AlgorithmIdentifierRef {
-            oid: rfc8410::ID_ED_25519,
-            parameters: None,
-        };
-        let private = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(&private)?);
-        Ok(json!({
-            "ca": encode_pem("CERTIFICATE", &ca)?,
-            "certificate": encode_pem("CERTIFICATE", &certificate)?,
-            "private_key": encode_pem("PRIVATE KEY", &private.to_der()?)?,
-        }))
+    let issuer = SigningKey::from(derive_secret(ISSUER));
+    let key = SigningKey::from(derive_secret(SUBJECT));
+    encode_certificate(addresses, &issuer, &key).expect("every field has a valid encoding")
+}
+
+fn encode_certificate(addresses: &Addresses, issuer: &SigningKey, key: &SigningKey) -> der::Result<Value> {
+    let ca = issue((ISSUER, issuer), 1, (ISSUER, issuer), basic_constraints(true)?)?;
+    let names = to_extension(&list_names(addresses), false)?;
+    let certificate = issue((ISSUER, issuer), 2, (SUBJECT, key), names)?;
+    // RFC 8410, section 7.
+    let private = OctetStringRef::new(key.as_bytes())?.to_der()?;
+    let algorithm = AlgorithmIdentifierRef {
+        oid: rfc8410::ID_ED_25519,
+        parameters: None,
     };
-    describe().expect("every field has a valid encoding")
+    let private = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(&private)?);
+    Ok(json!({
+        "ca": encode_pem("CERTIFICATE", &ca)?,
+        "certificate": encode_pem("CERTIFICATE", &certificate)?,
+        "private_key": encode_pem("PRIVATE KEY", &private.to_der()?)?,
+    }))
 }
 
 /// Returns `certificate` and `private_key` in PEM format, and the certificate's `der` encoding in hex. Equal keys give
 /// equal certificates (RFC 6979).
 pub(crate) fn describe_self_signed(key: &p256::ecdsa::SigningKey) -> [(&'static str, String); 3] {
-    let describe = || -> p256::pkcs8::Result<_> {
-        let certificate = issue((SUBJECT, key), 1, (SUBJECT, key), basic_constraints(false)?)?;
-        let private_key = p256::SecretKey::from(key).to_pkcs8_der()?;
-        Ok([
-            ("certificate", encode_pem("CERTIFICATE", &certificate)?),
-            ("private_key", encode_pem("PRIVATE KEY", private_key.as_bytes())?),
-            ("der", hex::encode(certificate)),
-        ])
-    };
-    describe().expect("every field has a valid encoding")
+    encode_self_signed(key).expect("every field has a valid encoding")
+}
+
+fn encode_self_signed(key: &p256::ecdsa::SigningKey) -> p256::pkcs8::Result<[(&'static str, String); 3]> {
+    let certificate = issue((SUBJECT, key), 1, (SUBJECT, key), basic_constraints(false)?)?;
+    let private_key = p256::SecretKey::from(key).to_pkcs8_der()?;
+    Ok([
+        ("certificate", encode_pem("CERTIFICATE", &certificate)?),
+        ("private_key", encode_pem("PRIVATE KEY", private_key.as_bytes())?),
+        ("der", hex::encode(certificate)),
+    ])
 }
 
 /// Returns `localhost`, and the host names and IP addresses of the nodes and their proxies.
 fn list_names(addresses: &Addresses) -> SubjectAltName {
-    let nodes = || addresses.nodes.values();
-    let proxies = (addresses.links.values()).chain(nodes().flat_map(|node| node.advertised.values()));
-    let ips = proxies
-        .map(std::net::SocketAddr::ip)
-        .chain([Ipv4Addr::LOCALHOST.into()]);
-    let hosts = nodes().map(|node| node.host.clone()).chain(["localhost".to_owned()]);
-    let hosts: BTreeSet<String> = hosts.chain(ips.map(|ip| ip.to_string())).collect();
+    let mut hosts = BTreeSet::from(["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()]);
+    hosts.extend(addresses.links.values().map(|proxy| proxy.ip().to_string()));
+    for node in addresses.nodes.values() {
+        hosts.insert(node.host.clone());
+        hosts.extend(node.advertised.values().map(|proxy| proxy.ip().to_string()));
+    }
     let names = hosts.iter().filter_map(|host| match host.parse::<IpAddr>() {
         Ok(ip) => Some(ip.into()),
         Err(_) => Ia5String::new(host).ok().map(GeneralName::DnsName),

@@ -144,9 +144,10 @@ pub trait Configuration: Send + Sync {
     /// A description of the valid IDs, if `id` is not one.
     fn check_chain_id(&self, id: &str) -> Result<(), &'static str> {
         let is_valid = (1..=50).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
-        is_valid
-            .then_some(())
-            .ok_or("use 1 to 50 ASCII characters without spaces")
+        if !is_valid {
+            return Err("use 1 to 50 ASCII characters without spaces");
+        }
+        Ok(())
     }
 
     /// Returns the configuration key that sets the genesis field at the dotted `path`, for a scenario's `genesis.set`.

@@ -31,11 +31,13 @@ impl NodeLayout {
                 ..Port::new(name.clone(), port.number)
             })
         });
-        let sockets = components.iter().any(|component| component.socket.is_some());
-        let volumes = std::iter::once(HOME).chain(sockets.then_some(SOCKETS));
+        let mut volumes = vec![HOME.to_owned()];
+        if components.iter().any(|component| component.socket.is_some()) {
+            volumes.push(SOCKETS.to_owned());
+        }
         Self {
             ports: ports.collect(),
-            volumes: volumes.map(str::to_owned).collect(),
+            volumes,
             components: components.iter().map(|component| component.name.clone()).collect(),
         }
     }

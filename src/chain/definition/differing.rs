@@ -19,24 +19,31 @@ pub fn has_local_settings(chain: &dyn Chain, network: &Network) -> bool {
 #[must_use]
 pub fn draw_settings(chain: &dyn Chain, plan: &Plan, node: &Node, outputs: &JobOutputs) -> BTreeMap<String, Value> {
     let mut rng = SeededRng::new(plan.seed, &format!("settings of {}", node.name));
-    let is_valid = |key: &str, value: &Value| {
-        plan.network.definition.is_some() || chain.configuration().check_config(&node.version, key, value).is_ok()
-    };
     let mut possible = Vec::new();
     for (key, values) in list_local_settings(chain, &plan.network) {
-        let value = rng.choose(&values).filter(|value| is_valid(&key, value));
-        possible.extend(
-            value
-                .filter(|_| !node.config.contains_key(&key))
-                .map(|value| (key.clone(), value.clone())),
-        );
+        let Some(value) = rng.choose(&values) else { continue };
+        let is_valid =
+            plan.network.definition.is_some() || chain.configuration().check_config(&node.version, &key, value).is_ok();
+        if is_valid && !node.config.contains_key(&key) {
+            possible.push((key, value.clone()));
+        }
     }
-    let mut settings: BTreeMap<_, _> = rng.choose(&possible).cloned().into_iter().collect();
-    settings.extend(possible.into_iter().filter(|_| rng.one_in(2)));
+    let mut settings = BTreeMap::new();
+    // One key is certain, so that the node differs even if every draw below fails.
+    if let Some((key, value)) = rng.choose(&possible) {
+        settings.insert(key.clone(), value.clone());
+    }
+    for (key, value) in possible {
+        if rng.one_in(2) {
+            settings.insert(key, value);
+        }
+    }
     if let Some(generator) = chain.capabilities().inputs {
-        let is_unset = |key: &String| !plan.network.config.contains_key(key) && !node.config.contains_key(key);
-        let drawn = generator.draw_settings(outputs, &mut rng);
-        settings.extend(drawn.into_iter().filter(|(key, _)| is_unset(key)));
+        for (key, value) in generator.draw_settings(outputs, &mut rng) {
+            if !plan.network.config.contains_key(&key) && !node.config.contains_key(&key) {
+                settings.insert(key, value);
+            }
+        }
     }
     settings
 }
@@ -45,22 +52,19 @@ pub fn draw_settings(chain: &dyn Chain, plan: &Plan, node: &Node, outputs: &JobO
 /// not set, with their values.
 fn list_local_settings(chain: &dyn Chain, network: &Network) -> BTreeMap<String, Vec<Value>> {
     let rules = chain.configuration();
-    // Peer exchange changes the addresses of all nodes.
-    let is_local =
-        |key: &str| !rules.is_in_genesis(key) && !rules.is_shared(key) && chain.info().peer_exchange_key != Some(key);
-    // The plan of a chain definition has a default for each key, and validation has removed those that are set.
-    let is_unset = |key: &str| network.definition.is_some() || !network.config.contains_key(key);
-    let select = |(key, values): (String, Vec<Value>)| {
-        let key = key
-            .strip_prefix("config.")
-            .filter(|key| is_local(key) && is_unset(key))?;
-        Some((key.to_owned(), values))
-    };
-    chain
-        .definition(network)
-        .explore
-        .vary
-        .into_iter()
-        .filter_map(select)
-        .collect()
+    let mut settings = BTreeMap::new();
+    for (key, values) in chain.definition(network).explore.vary {
+        let Some(key) = key.strip_prefix("config.") else {
+            continue;
+        };
+        // Peer exchange changes the addresses of all nodes.
+        if rules.is_in_genesis(key) || rules.is_shared(key) || chain.info().peer_exchange_key == Some(key) {
+            continue;
+        }
+        // The plan of a chain definition has a default for each key, and validation has removed those that are set.
+        if network.definition.is_some() || !network.config.contains_key(key) {
+            settings.insert(key.to_owned(), values);
+        }
+    }
+    settings
 }

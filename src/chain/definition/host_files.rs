@@ -21,13 +21,16 @@ const MAX_DEPTH: usize = 32;
 /// # Errors
 /// If the path cannot be read, holds no file, or exceeds a limit.
 pub fn list_files(path: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
-    let (mut files, mut size, mut entries) = (BTreeMap::new(), 0, 0);
+    let mut files = BTreeMap::new();
+    let mut size = 0;
+    let mut entries = 0;
     let mut pending = vec![(path.to_owned(), 0)];
     while let Some((next, depth)) = pending.pop() {
-        let unreadable = |error| io::Error::other(format!("cannot read {}: {error}", next.display()));
-        let metadata = std::fs::metadata(&next).map_err(unreadable)?;
+        let metadata = std::fs::metadata(&next)
+            .map_err(|error| io::Error::other(format!("cannot read {}: {error}", next.display())))?;
         if metadata.is_file() {
             size += metadata.len();
+            // The last `depth` parts are relative to `path`. If `path` itself is the file, its name remains.
             let name = next.iter().skip(next.iter().count() - depth.max(1));
             files.insert(name.collect::<PathBuf>().display().to_string(), next);
         } else if depth == MAX_DEPTH {
@@ -43,21 +46,25 @@ pub fn list_files(path: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
             }
         }
     }
-    let problem = match size {
-        _ if files.is_empty() => "has no files".to_owned(),
-        ..=MAX_SIZE => return Ok(files),
-        _ => format!(
-            "has {}; only a group's `data` copies more than 64 MiB",
-            format_size(size)
-        ),
-    };
-    Err(io::Error::other(format!("{} {problem}", path.display())))
+    if files.is_empty() {
+        return Err(io::Error::other(format!("{} has no files", path.display())));
+    }
+    if size > MAX_SIZE {
+        let size = format_size(size);
+        let message = format!(
+            "{} has {size}; only a group's `data` copies more than 64 MiB",
+            path.display()
+        );
+        return Err(io::Error::other(message));
+    }
+    Ok(files)
 }
 
 /// Returns the contents of the [files](list_files) at `path`.
 pub(super) fn read_files(path: &Path) -> Result<BTreeMap<String, Vec<u8>>, TemplateError> {
     let files = list_files(path).map_err(TemplateError::new)?;
-    (files.into_iter())
+    files
+        .into_iter()
         .map(|(name, path)| Ok((name, read_file(&path)?)))
         .collect()
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use trialnet_model::definition::spec::{Addresses, File, Job, JobOutput, WritePolicy};
 use trialnet_model::definition::{self, Definition};
 use trialnet_model::{Node, Plan};
-use trialnet_template::{PLACEHOLDER, TemplateError, Variables};
+use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::program::{resolve_job, with_program};
 use super::{file, host_files, render_env, render_files};
@@ -30,39 +30,69 @@ pub fn next_jobs(
     outputs: &JobOutputs,
 ) -> Result<Vec<Job>, ChainError> {
     let definition = chain.definition(&plan.network);
-    let build = |job: &definition::Job| -> Result<Vec<Job>, ChainError> {
-        let described = NetworkVariables::new(chain, plan, addresses, outputs);
-        let pending = instances(plan, job).filter(|(name, _)| !outputs.contains_key(name));
-        let built = pending.map(|instance| build_job(chain, plan, &definition, job, instance, &described, outputs));
-        built.collect()
-    };
-    let is_pending = |job: &&definition::Job| instances(plan, job).any(|(name, _)| !outputs.contains_key(&name));
-    if let Some(job) = definition.jobs.iter().find(is_pending) {
-        return build(job);
+    for job in &definition.jobs {
+        if instances(plan, job).iter().any(|(name, _)| !outputs.contains_key(name)) {
+            return build_pending(chain, plan, &definition, job, addresses, outputs);
+        }
     }
     // A node never overwrites a file with an input, because it may hold state. A last job without commands therefore
     // replaces the files that earlier jobs left at the same paths.
     let Some(last) = definition.jobs.iter().rfind(|job| job.per_node) else {
         return Ok(Vec::new());
     };
-    let mut jobs = build(&definition::Job {
+    let copy_inputs = definition::Job {
         name: "copy_inputs".to_owned(),
         per_node: true,
         inputs: definition.inputs.clone(),
         timeout: last.timeout,
         ..definition::Job::default()
-    })?;
-    let is_genesis = |file: &File| definition.genesis.as_deref().map(Path::new) == Some(file.path.as_path());
-    jobs.retain(|job| !job.files.iter().all(is_genesis));
+    };
+    let mut jobs = build_pending(chain, plan, &definition, &copy_inputs, addresses, outputs)?;
+    // The genesis needs no such job, because it is the one input that a node does overwrite.
+    let genesis = definition.genesis.as_deref().map(Path::new);
+    jobs.retain(|job| job.files.iter().any(|file| genesis != Some(file.path.as_path())));
+    Ok(jobs)
+}
+
+/// Returns the runs of `job` that have no output yet.
+fn build_pending(
+    chain: &dyn Chain,
+    plan: &Plan,
+    definition: &Definition,
+    job: &definition::Job,
+    addresses: &Addresses,
+    outputs: &JobOutputs,
+) -> Result<Vec<Job>, ChainError> {
+    let described = NetworkVariables::new(chain, plan, addresses, outputs);
+    let mut jobs = Vec::new();
+    for (name, index) in instances(plan, job) {
+        if !outputs.contains_key(&name) {
+            jobs.push(build_job(
+                chain,
+                plan,
+                definition,
+                job,
+                (name, index),
+                &described,
+                outputs,
+            )?);
+        }
+    }
     Ok(jobs)
 }
 
 /// Returns the name of each run of a job, with the index of its node.
-fn instances(plan: &Plan, job: &definition::Job) -> impl Iterator<Item = (String, Option<usize>)> {
-    let nodes = plan.network.nodes.iter().enumerate();
-    let nodes = nodes.filter(|(_, node)| job.per_node && job.role.is_none_or(|role| role == node.role));
-    let per_node = nodes.map(|(index, node)| (format!("{}/{}", job.name, node.name), Some(index)));
-    per_node.chain((!job.per_node).then(|| (job.name.clone(), None)))
+fn instances(plan: &Plan, job: &definition::Job) -> Vec<(String, Option<usize>)> {
+    if !job.per_node {
+        return vec![(job.name.clone(), None)];
+    }
+    let mut instances = Vec::new();
+    for (index, node) in plan.network.nodes.iter().enumerate() {
+        if job.role.is_none_or(|role| role == node.role) {
+            instances.push((format!("{}/{}", job.name, node.name), Some(index)));
+        }
+    }
+    instances
 }
 
 /// Returns stand-ins for the outputs of a job, with one file for each of its patterns.
@@ -74,7 +104,10 @@ pub fn placeholder_outputs(plan: &Plan, job: &definition::Job) -> JobOutputs {
         stderr: PLACEHOLDER.into(),
         files: files.collect(),
     };
-    instances(plan, job).map(|(name, _)| (name, output.clone())).collect()
+    instances(plan, job)
+        .into_iter()
+        .map(|(name, _)| (name, output.clone()))
+        .collect()
 }
 
 /// Returns the template variables of a job that runs for the node with this index, or once for the network.
@@ -94,38 +127,49 @@ fn build_job(
     network: &NetworkVariables<'_>,
     outputs: &JobOutputs,
 ) -> Result<Job, ChainError> {
-    let (nodes, subject) = (&plan.network.nodes, format!("job {name}"));
+    let nodes = &plan.network.nodes;
+    let subject = format!("job {name}");
     // A job for the whole network runs at the network's version, if a node has that.
     let typical = nodes.iter().position(|node| node.version == plan.network.version);
     let node_index = index.or(typical).unwrap_or(0);
     let node = &nodes[node_index];
     let (program, user) = resolve_job(chain, plan, node, definition, job)?;
     let variables = with_program(job_variables(network, index), &program);
-    let failed = |error: TemplateError| ChainError::of_template(&subject, &error);
     let mut inputs = collect_inputs(&job.inputs, &variables, outputs, &subject)?;
     inputs.retain(|path, _| !job.files.contains_key(path));
-    let mut files = render_files(&job.files, &variables).map_err(failed)?;
-    if let Some(path) = definition.genesis.as_ref().filter(|_| job.genesis) {
+    let mut files = render_files(&job.files, &variables).map_err(|error| ChainError::of_template(&subject, &error))?;
+    if job.genesis
+        && let Some(path) = &definition.genesis
+    {
         let mut sources = definition.files.clone();
         sources.retain(|other, _| other == path);
-        for mut genesis in render_files(&sources, &variables).map_err(failed)? {
+        let rendered = render_files(&sources, &variables).map_err(|error| ChainError::of_template(&subject, &error))?;
+        for mut genesis in rendered {
             overrides::edit_genesis(&mut genesis, plan, &variables)?;
             files.push(genesis);
         }
     }
     files.extend(inputs.into_iter().map(|(path, content)| secret_file(&path, content)));
-    let mut commands = variables.render_commands(&job.run).map_err(failed)?;
+    let mut commands = variables
+        .render_commands(&job.run)
+        .map_err(|error| ChainError::of_template(&subject, &error))?;
     commands.retain(|command| !command.is_empty());
     // The job runs the node's binary, so it gets the scenario's `env` too, except for the variables that use the output
     // of a later job.
     let of_node = network.of_node(node_index);
-    let templates = plan
-        .network
-        .overrides
-        .settings_of(node)
-        .flat_map(|settings| &settings.env);
-    let env = templates.filter_map(|(name, template)| Some((name.clone(), of_node.render(template).ok()?)));
-    let env = env.chain(render_env(&job.env, &variables).map_err(failed)?).collect();
+    let mut env = BTreeMap::new();
+    for settings in plan.network.overrides.settings_of(node) {
+        for (name, template) in &settings.env {
+            if let Ok(value) = of_node.render(template) {
+                env.insert(name.clone(), value);
+            }
+        }
+    }
+    env.extend(render_env(&job.env, &variables).map_err(|error| ChainError::of_template(&subject, &error))?);
+    let (node, volumes) = match index {
+        Some(_) => (Some(node.name.clone()), vec![HOME.to_owned()]),
+        None => (None, Vec::new()),
+    };
     Ok(Job {
         name,
         program,
@@ -135,8 +179,8 @@ fn build_job(
         env,
         user,
         timeout: job.timeout,
-        node: index.map(|_| node.name.clone()),
-        volumes: index.map(|_| HOME.to_owned()).into_iter().collect(),
+        node,
+        volumes,
     })
 }
 
@@ -174,7 +218,8 @@ fn collect_inputs(
             let Some(path) = inside.filter(|path| !path.is_empty()) else {
                 continue;
             };
-            if (selected.insert(path.to_owned(), content.clone())).is_some_and(|other| other != *content) {
+            let previous = selected.insert(path.to_owned(), content.clone());
+            if previous.is_some_and(|previous| previous != *content) {
                 let reason = format!("the nodes' runs of job `{job}` output different files named {path}");
                 return Err(ChainError::new(subject, reason));
             }
@@ -199,17 +244,22 @@ pub(super) fn node_files(
     variables: &Variables,
     outputs: &JobOutputs,
 ) -> Result<Vec<File>, ChainError> {
-    let own = (definition.jobs.iter()).filter_map(|job| outputs.get(&format!("{}/{}", job.name, node.name)));
+    let own = definition
+        .jobs
+        .iter()
+        .filter_map(|job| outputs.get(&format!("{}/{}", job.name, node.name)));
     let mut contents: Contents = own.flat_map(|output| output.files.clone()).collect();
     contents.extend(collect_inputs(&definition.inputs, variables, outputs, &node.name)?);
-    let to_file = |(path, content): (String, Vec<u8>)| {
+    let mut files = Vec::new();
+    for (path, content) in contents {
         if definition.genesis.as_ref() == Some(&path) {
-            return file(&path, content);
+            files.push(file(&path, content));
+        } else {
+            files.push(File {
+                write: WritePolicy::Once,
+                ..secret_file(&path, content)
+            });
         }
-        File {
-            write: WritePolicy::Once,
-            ..secret_file(&path, content)
-        }
-    };
-    Ok(contents.into_iter().map(to_file).collect())
+    }
+    Ok(files)
 }

@@ -48,10 +48,12 @@ impl RenderedGroup {
         }
         let rendered = render_network(chain, &plan, addresses, outputs)?.nodes;
         let network = NetworkVariables::new(chain, &plan, addresses, outputs);
-        let describe = |index: &usize| describe_node(&network.of_node(*index), &rendered[*index]);
         Ok(Self {
             state: state.clone(),
-            nodes: members.iter().map(describe).collect(),
+            nodes: members
+                .iter()
+                .map(|index| describe_node(&network.of_node(*index), &rendered[*index]))
+                .collect(),
             specs: members.iter().map(|index| rendered[*index].clone()).collect(),
             images: BTreeMap::new(),
         })
@@ -69,7 +71,8 @@ impl RenderedGroup {
         let main = main.and_then(|component| self.images.get(&component.name));
         let mut version = json!({ "name": version, "components": self.images });
         if let Some(ComponentImage { image, program }) = main {
-            (version["image"], version["program"]) = (json!(image), json!(program));
+            version["image"] = json!(image);
+            version["program"] = json!(program);
         }
         let group = json!({ "name": name, "replicas": replicas, "nodes": self.nodes });
         variables.with("group", &group).with("version", &version)
@@ -78,7 +81,9 @@ impl RenderedGroup {
 
 /// Returns the component that serves RPC requests.
 fn main_component(spec: &NodeSpec) -> Option<&trialnet_model::definition::spec::Component> {
-    (spec.components.iter()).find(|component| component.ports.iter().any(|port| port == RPC))
+    spec.components
+        .iter()
+        .find(|component| component.ports.iter().any(|port| port == RPC))
 }
 
 /// Returns the variable `node` among `variables`, with the node's peers, files and command lines.
@@ -98,7 +103,8 @@ fn describe_node(variables: &Variables, spec: &NodeSpec) -> Json {
         }
     }
     if let Some(main) = main_component(spec) {
-        (node["args"], node["env"]) = (json!(main.args), json!(main.env));
+        node["args"] = json!(main.args);
+        node["env"] = json!(main.env);
     }
     node
 }

@@ -30,11 +30,16 @@ pub(crate) fn apply_settings(
         .args
         .extend(variables.render_args(&settings.args)?);
     for (name, template) in &settings.env {
-        (spec.components[main].env).insert(name.clone(), variables.render(template)?);
+        spec.components[main]
+            .env
+            .insert(name.clone(), variables.render(template)?);
     }
     for file in render_files(&settings.files, variables)? {
         match find_file(spec, &file.path) {
-            Some(generated) => (generated.content, generated.write) = (file.content, file.write),
+            Some(generated) => {
+                generated.content = file.content;
+                generated.write = file.write;
+            }
             None => spec.components[main].files.push(file),
         }
     }
@@ -57,8 +62,12 @@ pub(crate) fn apply_genesis(
     if overrides.genesis_file.is_none() && overrides.genesis_fields.is_empty() {
         return Ok(());
     }
-    let missing = || failed(format!("the chain's `files` and `inputs` do not provide {path}"));
-    edit_genesis(find_file(spec, Path::new(path)).ok_or_else(missing)?, plan, variables)
+    let Some(genesis) = find_file(spec, Path::new(path)) else {
+        return Err(failed(format!(
+            "the chain's `files` and `inputs` do not provide {path}"
+        )));
+    };
+    edit_genesis(genesis, plan, variables)
 }
 
 fn failed(reason: String) -> ChainError {
@@ -136,7 +145,9 @@ fn change_genesis(
         (outline, _) => outline.clone(),
     };
     // The file of a saved state has already made its chain.
-    if let Some(text) = replacement.as_ref().filter(|_| network.data.from.is_none()) {
+    if network.data.from.is_none()
+        && let Some(text) = &replacement
+    {
         check_replacement(path, text, original).map_err(GenesisProblem::File)?;
     }
     if overrides.genesis_fields.is_empty() {
@@ -152,10 +163,17 @@ fn change_genesis(
     for (at, template) in &overrides.genesis_fields {
         let value = variables.render_json(template).map_err(GenesisProblem::Template)?;
         let is_known = path::get(&document, at).is_some() || genesis::may_add_field(network, at);
-        let unknown = (!is_known).then(|| genesis::unknown_field(&document, at, at));
+        // Setting the field adds it, so this error must be built first.
+        let unknown = if is_known {
+            None
+        } else {
+            Some(genesis::unknown_field(&document, at, at))
+        };
         // A path that cannot exist has a more precise error.
         let error = genesis::set_field(&mut document, at, &value).err().or(unknown);
-        if let Some(error) = error.filter(|_| !leads_through_placeholder(&document, at)) {
+        if let Some(error) = error
+            && !leads_through_placeholder(&document, at)
+        {
             return Err(GenesisProblem::Field(PathError {
                 key: at.clone(),
                 ..error
@@ -191,9 +209,11 @@ pub(crate) fn expand_genesis(specs: &mut [NodeSpec], plan: &Plan, scratch: Optio
         return Ok(());
     };
     let components = specs.iter_mut().flat_map(|spec| &mut spec.components);
-    (components.flat_map(|component| &mut component.files))
-        .try_for_each(|file| genesis::outline::expand(&mut file.content, source, scratch))
-        .map_err(|error| ChainError::new("the genesis", error))
+    for file in components.flat_map(|component| &mut component.files) {
+        genesis::outline::expand(&mut file.content, source, scratch)
+            .map_err(|error| ChainError::new("the genesis", error))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -20,20 +20,31 @@ impl dyn Chain + '_ {
     /// The last element has no version, and lists the programs of the services. Attached pods have none.
     #[must_use]
     pub fn plan_programs(&self, plan: &Plan) -> Vec<(String, Programs)> {
-        let upgraded = plan.upgrades().filter_map(|(_, upgrade)| {
-            Some(Node {
-                version: upgrade.to.clone(),
-                ..plan.network.nodes.first()?.clone()
-            })
-        });
-        let mut versions = BTreeSet::new();
-        let nodes = plan.network.nodes.iter().cloned().chain(upgraded);
-        let nodes =
-            nodes.filter(|node| plan.network_has(Capability::StartedByRun) && versions.insert(node.version.clone()));
-        let of_nodes = nodes.map(|node| (node.version.clone(), self.programs(plan, &node)));
-        let services =
-            (plan.services.iter()).map(|service| (format!("service {}", service.name), service_program(service)));
-        of_nodes.chain([(String::new(), Ok(services.collect()))]).collect()
+        let mut programs = Vec::new();
+        if plan.network_has(Capability::StartedByRun) {
+            let mut nodes = plan.network.nodes.clone();
+            // The first node stands in for those that an upgrade changes.
+            if let Some(first) = plan.network.nodes.first() {
+                for (_, upgrade) in plan.upgrades() {
+                    nodes.push(Node {
+                        version: upgrade.to.clone(),
+                        ..first.clone()
+                    });
+                }
+            }
+            let mut versions = BTreeSet::new();
+            for node in nodes {
+                if versions.insert(node.version.clone()) {
+                    programs.push((node.version.clone(), self.programs(plan, &node)));
+                }
+            }
+        }
+        let services = plan
+            .services
+            .iter()
+            .map(|service| (format!("service {}", service.name), service_program(service)));
+        programs.push((String::new(), Ok(services.collect())));
+        programs
     }
 
     /// Returns the binaries that a node and its jobs run, each with a display name such as `version 0.38.17`.
@@ -41,7 +52,8 @@ impl dyn Chain + '_ {
     /// # Errors
     /// If the plan names no binary or image for the node's version.
     pub fn programs(&self, plan: &Plan, node: &Node) -> Result<Vec<(String, Program)>, ChainError> {
-        let (definition, mut programs) = (self.definition(&plan.network), Vec::new());
+        let definition = self.definition(&plan.network);
+        let mut programs = Vec::new();
         for component in &definition.components {
             let (resolved, program) = resolve_component(self, plan, node, component, None)?;
             let name = if component.runs_node_version() {
@@ -125,12 +137,14 @@ pub(super) fn resolve_job(
     definition: &Definition,
     job: &Job,
 ) -> Result<(Program, Option<u32>), ChainError> {
-    let Some(component) = (definition.components.get(job.component)).filter(|_| !job.executable.is_set()) else {
-        let table = format!("the job `{}`", job.name);
-        return Ok((to_program(&job.executable, table), job.executable.user));
-    };
-    let (component, program) = resolve_component(chain, plan, node, component, Some(job))?;
-    Ok((program, component.executable.user))
+    if !job.executable.is_set()
+        && let Some(component) = definition.components.get(job.component)
+    {
+        let (component, program) = resolve_component(chain, plan, node, component, Some(job))?;
+        return Ok((program, component.executable.user));
+    }
+    let table = format!("the job `{}`", job.name);
+    Ok((to_program(&job.executable, table), job.executable.user))
 }
 
 /// Returns the binary or image that a service runs.
@@ -148,7 +162,8 @@ pub(super) fn with_program(variables: Variables, program: &Program) -> Variables
 
 /// Explains how to get the `executable` of a node's version. Fails if it has neither a binary nor an image.
 fn describe_installation(chain: &dyn Chain, node: &Node, executable: &Executable) -> Result<String, ChainError> {
-    let (info, version) = (chain.info(), &node.version);
+    let info = chain.info();
+    let version = &node.version;
     let set_binary = format!("set `[versions.\"{version}\"] binary = \"/path/to/it\"`");
     if !executable.is_set() {
         let reason = format!("version {version} has no binary or image; {set_binary}");
@@ -161,15 +176,21 @@ fn describe_installation(chain: &dyn Chain, node: &Node, executable: &Executable
         ));
     }
     // The hint does not apply to a version that is named after another binary.
-    let hint = (info.install_hint).filter(|_| chain.version(version).is_some() && split_version(version).is_none());
-    let install = hint.map(|hint| hint.replace("{version}", version) + ". Or ");
-    let install = install.unwrap_or_default();
+    let install = match info.install_hint {
+        Some(hint) if chain.version(version).is_some() && split_version(version).is_none() => {
+            hint.replace("{version}", version) + ". Or "
+        }
+        _ => String::new(),
+    };
     Ok(format!("{install}{set_binary} in the scenario to use another binary"))
 }
 
 /// Converts an executable to a [`Program`]. `table` names the TOML table that sets it, for error messages.
 fn to_program(executable: &Executable, table: String) -> Program {
-    let file_name = || Some(executable.binary.as_deref()?.rsplit('/').next()?.to_owned());
+    let file_name = executable
+        .binary
+        .as_deref()
+        .and_then(|binary| binary.rsplit('/').next());
     let values = match executable.download {
         Some(_) => "the program's path in the archive",
         None => "a name on PATH or to a path",
@@ -178,7 +199,12 @@ fn to_program(executable: &Executable, table: String) -> Program {
         binary: executable.binary.clone(),
         download: executable.download.clone(),
         image: executable.image.clone(),
-        program: executable.program.clone().or_else(file_name).unwrap_or_default(),
+        program: executable
+            .program
+            .as_deref()
+            .or(file_name)
+            .unwrap_or_default()
+            .to_owned(),
         hint: format!("set `binary` in {table} to {values}"),
         table,
         unset_env: Vec::new(),

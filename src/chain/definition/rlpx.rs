@@ -19,14 +19,18 @@ const ECIES_OVERHEAD: usize = 65 + 16 + 32;
 /// node's P2P port. The message is signed with a key that no node has.
 pub fn auth(seed: KeySeed, node: &str) -> Vec<u8> {
     let target = Key::derive(seed, Purpose::Node, node);
-    let own = |what: &str| Key::derive(seed, Purpose::Account, &format!("{what} at {node}"));
-    let (initiator, session, ephemeral) = (own("initiator"), own("session"), own("cover"));
+    let initiator = Key::derive(seed, Purpose::Account, &format!("initiator at {node}"));
+    let session = Key::derive(seed, Purpose::Account, &format!("session at {node}"));
+    let ephemeral = Key::derive(seed, Purpose::Account, &format!("cover at {node}"));
     let nonce = keccak(&session.point());
     let mut secret = initiator.shared_secret(&target);
-    secret.iter_mut().zip(nonce).for_each(|(byte, other)| *byte ^= other);
+    for (byte, other) in secret.iter_mut().zip(nonce) {
+        *byte ^= other;
+    }
     let (r, s, odd) = session.sign(&secret);
     let signature = [&r[..], &s, &[u8::from(odd)]].concat();
-    let (signature, public_key) = (signature.as_slice(), initiator.point());
+    let signature = signature.as_slice();
+    let public_key = initiator.point();
     let fields: Vec<&dyn Encodable> = vec![&signature, &public_key, &nonce, &VERSION];
     let message = [alloy_rlp::encode(fields), vec![0; PADDING]].concat();
     encrypt(&ephemeral, &target, nonce, message)

@@ -91,7 +91,8 @@ impl Format {
 /// Checks that `file` can replace `original`, the genesis of a chain definition: one of the two must have at least
 /// half of the other's fields.
 pub(crate) fn check_replacement(file: &Value, original: &Value) -> Result<(), String> {
-    let (fields, expected) = (fields_of(file), fields_of(original));
+    let fields = fields_of(file);
+    let expected = fields_of(original);
     let shared = fields.iter().filter(|field| original.get(field).is_some()).count();
     if !expected.is_empty() && (shared == 0 || 2 * shared < fields.len().min(expected.len())) {
         return Err(not_a_genesis("a genesis of this chain", &fields, &expected));

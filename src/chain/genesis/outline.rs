@@ -42,14 +42,17 @@ pub(crate) type Filter<'a> = &'a mut dyn FnMut(&str, &[u8]) -> bool;
 
 /// Returns whether a value of an outline is a reference.
 pub(crate) fn is_reference(value: &Value) -> bool {
-    (value.as_str()).is_some_and(|text| text.starts_with("<bytes ") && text.ends_with(" of genesis.from>"))
+    value
+        .as_str()
+        .is_some_and(|text| text.starts_with("<bytes ") && text.ends_with(" of genesis.from>"))
 }
 
 /// Returns the outline of the JSON object in the file at `path`, and the file's location if the outline refers to it.
 /// In referenced bytes, only the nesting is checked. Of a response of `/genesis`, returns the genesis.
 pub(crate) fn read(path: &Path, filter: Filter<'_>) -> io::Result<(Value, Option<GenesisSource>)> {
     let file = text::open(path)?;
-    let (path, size) = (std::path::absolute(path)?, file.metadata()?.len());
+    let path = std::path::absolute(path)?;
+    let size = file.metadata()?.len();
     let label = format!("reading {}", path.file_name().unwrap_or_default().display());
     let mut scanner = Scanner {
         reader: BufReader::with_capacity(MAX_ELEMENT, Progress::start(label, size).track(file)),
@@ -69,10 +72,10 @@ pub(crate) fn read(path: &Path, filter: Filter<'_>) -> io::Result<(Value, Option
         return Err(io::Error::other(message));
     }
     let outline = unwrap_response(outline).map_err(io::Error::other)?;
-    Ok((
-        outline,
-        (scanner.referenced > 0).then_some(GenesisSource { path, size }),
-    ))
+    if scanner.referenced == 0 {
+        return Ok((outline, None));
+    }
+    Ok((outline, Some(GenesisSource { path, size })))
 }
 
 struct Scanner<'a> {
@@ -99,17 +102,24 @@ impl Scanner<'_> {
             b'[' => self.read_list(path),
             _ => {
                 let range = self.skip_value()?;
-                let value = (range.end - range.start <= MAX_VALUE).then(|| self.parse_skipped());
-                Ok(value.transpose()?.flatten().unwrap_or_else(|| self.refer_to(range)))
+                if range.end - range.start <= MAX_VALUE
+                    && let Some(value) = self.parse_skipped()?
+                {
+                    return Ok(value);
+                }
+                Ok(self.refer_to(range))
             }
         }
     }
 
     fn read_object(&mut self, path: &str, depth: usize) -> io::Result<Value> {
         self.consume_one_of("{")?;
-        let (start, referenced) = (self.position - 1, self.referenced);
+        // A reference to the object includes the brace that was just consumed.
+        let start = self.position - 1;
+        let referenced = self.referenced;
         let limit = if depth <= 2 { MAX_MODULE } else { MAX_OBJECT };
-        let (mut fields, mut fits) = (Map::new(), true);
+        let mut fields = Map::new();
+        let mut fits = true;
         let mut has_more = !self.consume_if(b'}')?;
         while has_more {
             self.skip_value()?;
@@ -128,13 +138,15 @@ impl Scanner<'_> {
         if fits {
             return Ok(fields.into());
         }
+        // One reference to the whole object replaces those in its fields, which must not count twice.
         self.referenced = referenced;
         Ok(self.refer_to(start..self.position))
     }
 
     fn read_list(&mut self, path: &str) -> io::Result<Value> {
         self.consume_one_of("[")?;
-        let (start, mut elements) = (self.position, Vec::new());
+        let start = self.position;
+        let mut elements = Vec::new();
         // The elements since the last one that the outline includes.
         let mut run: Option<Range<u64>> = None;
         let mut has_more = !self.consume_if(b']')?;
@@ -142,15 +154,26 @@ impl Scanner<'_> {
             let range = self.skip_value()?;
             let is_required = (self.filter)(path, &self.text);
             let is_wanted = is_required || range.end - start <= MAX_VALUE;
-            let element = (is_wanted && self.text.len() < MAX_ELEMENT).then(|| self.parse_skipped());
-            match element.transpose()?.flatten() {
-                Some(element) => elements.extend(run.take().map(|run| self.refer_to(run)).into_iter().chain([element])),
-                None if is_required => return Err(io::Error::other(format!("an element of `{path}` is too large"))),
-                None => run = Some(run.map_or(range.start, |run| run.start)..range.end),
+            // A text of `MAX_ELEMENT` bytes may have been cut off.
+            if is_wanted
+                && self.text.len() < MAX_ELEMENT
+                && let Some(element) = self.parse_skipped()?
+            {
+                if let Some(run) = run.take() {
+                    elements.push(self.refer_to(run));
+                }
+                elements.push(element);
+            } else if is_required {
+                return Err(io::Error::other(format!("an element of `{path}` is too large")));
+            } else {
+                let run_start = run.map_or(range.start, |run| run.start);
+                run = Some(run_start..range.end);
             }
             has_more = self.consume_one_of(",]")? == b',';
         }
-        elements.extend(run.map(|run| self.refer_to(run)));
+        if let Some(run) = run {
+            elements.push(self.refer_to(run));
+        }
         Ok(elements.into())
     }
 
@@ -158,10 +181,14 @@ impl Scanner<'_> {
     fn skip_value(&mut self) -> io::Result<Range<u64>> {
         self.peek()?;
         self.text.clear();
-        let (start, mut depth, mut in_string, mut is_escaped) = (self.position, 0_u64, false, false);
+        let start = self.position;
+        let mut depth = 0_u64;
+        let mut in_string = false;
+        let mut is_escaped = false;
         loop {
             let chunk = self.reader.fill_buf()?;
-            let (mut length, available) = (0, chunk.len());
+            let available = chunk.len();
+            let mut length = 0;
             while length < available {
                 match chunk[length] {
                     _ if is_escaped => is_escaped = false,
@@ -190,7 +217,10 @@ impl Scanner<'_> {
     /// again: a fraction, or an integer of more than 64 bits.
     fn parse_skipped(&self) -> io::Result<Option<Value>> {
         let value = serde_json::from_slice(&self.text).map_err(|_| self.syntax_error("invalid value"))?;
-        Ok(super::find_float(&value, 0.0).is_none().then_some(value))
+        if super::find_float(&value, 0.0).is_some() {
+            return Ok(None);
+        }
+        Ok(Some(value))
     }
 
     fn refer_to(&mut self, range: Range<u64>) -> Value {
@@ -203,7 +233,8 @@ impl Scanner<'_> {
         loop {
             let chunk = self.reader.fill_buf()?;
             let rest = chunk.trim_ascii_start();
-            let (spaces, next) = (chunk.len() - rest.len(), rest.first().copied());
+            let spaces = chunk.len() - rest.len();
+            let next = rest.first().copied();
             self.advance(spaces);
             match next {
                 Some(byte) => return Ok(byte),
@@ -225,7 +256,9 @@ impl Scanner<'_> {
     /// Consumes the next byte if it is `expected`, and returns whether it was.
     fn consume_if(&mut self, expected: u8) -> io::Result<bool> {
         let is_next = self.peek()? == expected;
-        self.advance(is_next.into());
+        if is_next {
+            self.advance(1);
+        }
         Ok(is_next)
     }
 
@@ -264,9 +297,11 @@ fn write_expanded(outline: &[u8], source: &GenesisSource, path: &Path) -> io::Re
         return Err(io::Error::other(message));
     }
     let output = Progress::start("writing the genesis", source.size).track(fs_err::File::create(path)?);
-    let (mut output, mut written) = (BufWriter::with_capacity(MAX_ELEMENT, output), 0);
+    let mut output = BufWriter::with_capacity(MAX_ELEMENT, output);
+    let mut written = 0;
     for reference in REFERENCE.captures_iter(outline) {
-        let (whole, offsets) = (reference.get_match(), reference.extract::<2>().1);
+        let whole = reference.get_match();
+        let (_, offsets) = reference.extract::<2>();
         let [start, end] = offsets.map(|digits| String::from_utf8_lossy(digits).parse().unwrap_or(0_u64));
         output.write_all(&outline[written..whole.start()])?;
         input.seek(SeekFrom::Start(start))?;

@@ -43,31 +43,27 @@ pub fn get<'a>(document: &'a Value, path: &str) -> Option<&'a Value> {
 /// # Errors
 /// If the path is malformed, has an index that is out of range, or continues into a string, number or boolean.
 pub fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Result<&'a mut Value, PathError> {
-    let invalid = |reason: String| PathError::invalid(key, reason);
     let segments: Vec<&str> = key.trim_prefix(prefix).split('.').collect();
     if segments.len() > MAX_SEGMENTS {
-        return Err(invalid(format!(
-            "a key may have at most {MAX_SEGMENTS} dot-separated parts"
-        )));
+        let reason = format!("a key may have at most {MAX_SEGMENTS} dot-separated parts");
+        return Err(PathError::invalid(key, reason));
     }
     if segments
         .iter()
         .any(|segment| segment.is_empty() || segment.contains(['[', ']']))
     {
-        return Err(invalid(
-            "write names and list indices with one dot between them, as in `coins.0.amount`".into(),
-        ));
+        let reason = "write names and list indices with one dot between them, as in `coins.0.amount`";
+        return Err(PathError::invalid(key, reason));
     }
     let mut slot = document;
     for (depth, segment) in segments.iter().enumerate() {
         let parent = format!("{prefix}{}", segments[..depth].join("."));
         if slot.is_null() {
             if index(segment).is_some() {
+                let reason = format!("there is no list `{parent}`; check the spelling, or set the whole list");
                 return Err(PathError {
                     missing: true,
-                    ..invalid(format!(
-                        "there is no list `{parent}`; check the spelling, or set the whole list"
-                    ))
+                    ..PathError::invalid(key, reason)
                 });
             }
             *slot = Map::new().into();
@@ -76,30 +72,37 @@ pub fn entry<'a>(document: &'a mut Value, prefix: &str, key: &str) -> Result<&'a
         let elements = slot.as_array().into_iter().flatten();
         let mut up_to_index = elements.take(index(segment).map_or(0, |at| at.saturating_add(1)));
         if is_reference(slot) || up_to_index.any(is_reference) {
-            return Err(invalid(format!(
-                "`{parent}` is too large to edit; set it as a whole, or change the genesis file"
-            )));
+            let reason = format!("`{parent}` is too large to edit; set it as a whole, or change the genesis file");
+            return Err(PathError::invalid(key, reason));
         }
         slot = match slot {
             Value::Object(table) => table.entry(*segment).or_insert(Value::Null),
             Value::Array(list) => {
                 let length = list.len();
-                index(segment).and_then(|at| list.get_mut(at)).ok_or_else(|| {
-                    invalid(format!(
+                let Some(element) = index(segment).and_then(|at| list.get_mut(at)) else {
+                    let reason = format!(
                         "`{parent}` is a list of length {length} and has no element `{segment}`; \
                          indices start at 0, and to add an element set the whole list"
-                    ))
-                })?
+                    );
+                    return Err(PathError::invalid(key, reason));
+                };
+                element
             }
-            scalar => return Err(invalid(format!("`{parent}` is {scalar}, not a table or a list"))),
+            scalar => {
+                let reason = format!("`{parent}` is {scalar}, not a table or a list");
+                return Err(PathError::invalid(key, reason));
+            }
         };
     }
     Ok(slot)
 }
 
 fn index(segment: &str) -> Option<usize> {
-    let digits = segment.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| segment.parse().unwrap_or(usize::MAX))
+    if !segment.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    // A number that overflows is still an index, although no list has it.
+    Some(segment.parse().unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]

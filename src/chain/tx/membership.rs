@@ -52,9 +52,10 @@ pub fn power_tx(
 /// leading zero per repetition, which makes the bytes unique without changing the value.
 pub fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey) -> Vec<u8> {
     let PowerChange { validator, power } = change;
-    let before = (plan.power_changes())
+    let before = plan
+        .power_changes()
         .take_while(|(step, ..)| !has_action_id(step, id))
-        .filter(|(_, other, to)| (*other, *to) == (validator, *power))
+        .filter(|(_, other, to)| *other == validator && to == power)
         .count();
     format!("{prefix}{}!{}{power}", key.public, "0".repeat(before)).into_bytes()
 }
