@@ -75,8 +75,14 @@ impl Family {
 
 /// Returns the release series of a version, from its name or else from its `reported_version`. Defaults to 0.38.
 pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
-    let reports = || Family::of(plan.versions.get(version)?.reported_version.as_deref()?);
-    Family::of(version).or_else(reports).unwrap_or(Family::V0_38)
+    if let Some(family) = Family::of(version) {
+        return family;
+    }
+    let reported = plan
+        .versions
+        .get(version)
+        .and_then(|version| version.reported_version.as_deref());
+    reported.and_then(Family::of).unwrap_or(Family::V0_38)
 }
 
 /// The key of `config.toml` that turns peer exchange on or off.
@@ -138,7 +144,8 @@ impl Chain for Cometbft {
         addresses: &Addresses,
         outputs: &JobOutputs,
     ) -> Result<ChainVariables, ChainError> {
-        let (mut keys, mut nodes) = (ExternalKeys::new(), Vec::new());
+        let mut keys = ExternalKeys::new();
+        let mut nodes = Vec::new();
         for (index, node) in plan.network.nodes.iter().enumerate() {
             if has_own_key(plan, node) {
                 keys.insert(node.name.clone(), generated_key(plan, node, outputs)?);
@@ -176,7 +183,10 @@ impl Chain for Cometbft {
     fn workload(&self, network: &Network) -> Option<Workload> {
         let mut configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
         let is_stateless = configs.any(|config| config.get("proxy_app").is_some_and(|app| app == "noop"));
-        (network.app.is_none() && !is_stateless).then_some(Workload::Writes)
+        if network.app.is_some() || is_stateless {
+            return None;
+        }
+        Some(Workload::Writes)
     }
 
     fn capabilities(&self) -> ChainCapabilities {
@@ -258,9 +268,13 @@ fn has_own_key(plan: &Plan, node: &Node) -> bool {
 /// Parses the public key from a job's output. CometBFT's `show-validator` prints
 /// `{"type":"tendermint/PubKeyEd25519","value":"…"}`.
 fn generated_key(plan: &Plan, node: &Node, outputs: &JobOutputs) -> Result<ValidatorKey, ChainError> {
-    let failed = |reason: &str| ChainError::new(format!("the key of {}", node.name), reason);
-    let output = outputs.get(&format!("{KEY_JOB}/{}", node.name));
-    let output = output.ok_or_else(|| failed("the setup job that generates the key has not run"))?;
+    let subject = format!("the key of {}", node.name);
+    let Some(output) = outputs.get(&format!("{KEY_JOB}/{}", node.name)) else {
+        return Err(ChainError::new(
+            subject,
+            "the setup job that generates the key has not run",
+        ));
+    };
     let text = String::from_utf8_lossy(&output.stdout);
     if text == PLACEHOLDER {
         return Ok(ed25519(plan.key_seed(), &node.name));
@@ -271,7 +285,7 @@ fn generated_key(plan: &Plan, node: &Node, outputs: &JobOutputs) -> Result<Valid
         _ => None,
     };
     let reason = format!("`show-validator` printed {:?} instead of an ed25519 key", text.trim());
-    public.ok_or_else(|| failed(&reason))
+    public.ok_or_else(|| ChainError::new(subject, reason))
 }
 
 /// The milliseconds that consensus adds to `timeout_commit` per block. Measured with four local validators in
@@ -286,22 +300,24 @@ const CONSENSUS_OVERHEAD_MS: u64 = 60;
 /// seconds. `[network.config]` overrides the computed values.
 fn consensus_timeouts(network: &Network) -> [(&'static str, u64); 7] {
     let block = network.block_time.0;
-    let timeout = |key: &'static str, default: u64| {
-        let given = network.config.get(key).and_then(Value::as_str);
-        (key, given.and_then(config::parse_duration).map_or(default, |ms| ms.0))
-    };
     let commit = block.saturating_sub(CONSENSUS_OVERHEAD_MS).max(block / 4).max(1);
-    let vote = timeout("consensus.timeout_precommit", block.clamp(500, 1_000));
-    let vote_delta = timeout("consensus.timeout_precommit_delta", 500);
+    let vote = timeout(network, "consensus.timeout_precommit", block.clamp(500, 1_000));
+    let vote_delta = timeout(network, "consensus.timeout_precommit_delta", 500);
     [
-        timeout("consensus.timeout_propose", (3 * block).clamp(1_000, 3_000)),
-        timeout("consensus.timeout_propose_delta", 500),
+        timeout(network, "consensus.timeout_propose", (3 * block).clamp(1_000, 3_000)),
+        timeout(network, "consensus.timeout_propose_delta", 500),
         vote,
         vote_delta,
         ("consensus.timeout_prevote", vote.1),
         ("consensus.timeout_prevote_delta", vote_delta.1),
-        timeout("consensus.timeout_commit", commit),
+        timeout(network, "consensus.timeout_commit", commit),
     ]
+}
+
+/// Returns `key` with the milliseconds that `[network.config]` gives it, or else with `default`.
+fn timeout(network: &Network, key: &'static str, default: u64) -> (&'static str, u64) {
+    let given = network.config.get(key).and_then(Value::as_str);
+    (key, given.and_then(config::parse_duration).map_or(default, |ms| ms.0))
 }
 
 /// Adds an external application as the first component, and renames CometBFT's own to [`App::CORE`].
@@ -343,10 +359,13 @@ pub(crate) fn core_variables(
     family: Family,
     is_foreign: impl Fn(&str) -> bool,
 ) -> Result<Value, ChainError> {
-    let (network, node) = (&plan.network, &plan.network.nodes[index]);
+    let network = &plan.network;
+    let node = &network.nodes[index];
     let mut settings = node_settings(plan, node, |key, value| {
-        let checked = (!is_foreign(key)).then(|| config::check(Some(family), key, value));
-        checked.transpose()
+        if is_foreign(key) {
+            return Ok(None);
+        }
+        config::check(Some(family), key, value).map(Some)
     })?;
     // The template sets these keys to addresses.
     settings.remove(SIGNER_KEY);
@@ -358,19 +377,13 @@ pub(crate) fn core_variables(
         settings.entry(key).or_insert_with(|| format!("{ms}ms").into());
     }
 
-    let dialed_by_node = |links: &BTreeSet<(usize, usize)>| {
-        links
-            .range((index, 0)..(index + 1, 0))
-            .map(|(_, to)| *to)
-            .collect::<Vec<_>>()
-    };
-    let seeds = dialed_by_node(&network.discovery.seeds);
+    let seeds = dialed_by(index, &network.discovery.seeds);
     // These peers are not persistent. A seed node disconnects the nodes that dial it, so only the seed node keeps
     // their connection open.
     let mut discovered = network.discovery.seed_nodes();
     let is_seed = discovered.contains(&index);
     if !is_seed {
-        discovered.extend(dialed_by_node(&network.discovery.links));
+        discovered.extend(dialed_by(index, &network.discovery.links));
     }
     let needs_pex = is_seed || !seeds.is_empty();
     let pex = settings.entry(PEX).or_insert(needs_pex.into()).as_bool() == Some(true);
@@ -378,20 +391,26 @@ pub(crate) fn core_variables(
         let reason = "`seeds` requires peer exchange; remove `\"p2p.pex\" = false`";
         return Err(ChainError::of_config(node, reason));
     }
-    if pex && (addresses.nodes.get(&node.name)).is_some_and(|own| !own.advertised.contains_key(P2P)) {
+    if pex
+        && let Some(own) = addresses.nodes.get(&node.name)
+        && !own.advertised.contains_key(P2P)
+    {
         return Err(ChainError::of_config(
             node,
             "peer exchange requires Linux or Kubernetes",
         ));
     }
     settings.insert("p2p.seed_mode", is_seed.into());
-    let (files, owner) = (ReadyMadeFiles(plan), node.key_owner());
+    let files = ReadyMadeFiles(plan);
+    let owner = node.key_owner();
     let mut all_settings = files.settings(&node.name)?;
     if network.app.is_some() {
         all_settings.remove("proxy_app");
     }
     all_settings.extend(settings.into_iter().map(|(key, value)| (key.to_owned(), json!(value))));
-    let key_file = (files.consensus_key(owner)?).or_else(|| consensus_key::key_file(plan, owner));
+    let key_file = files
+        .consensus_key(owner)?
+        .or_else(|| consensus_key::key_file(plan, owner));
     Ok(json!({
         "settings": all_settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key(plan, node),
         "key_file": key_file.unwrap_or_default(), "node_key_file": files.node_key(&node.name)?.unwrap_or_default(),
@@ -399,13 +418,20 @@ pub(crate) fn core_variables(
     }))
 }
 
+/// Returns the indices of the nodes that the node with this `index` dials over these `links`.
+fn dialed_by(index: usize, links: &BTreeSet<(usize, usize)>) -> Vec<usize> {
+    links.range((index, 0)..(index + 1, 0)).map(|(_, to)| *to).collect()
+}
+
 /// Builds CometBFT's `genesis.json` and applies the scenario's `genesis.*` keys. Returns the document and an error for
 /// each key that cannot be set.
 fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>) {
     let validators: Vec<Value> = genesis_validators(plan)
         .map(|node| {
-            let own = || consensus_key::public_key(plan, &node.name);
-            let key = keys.get(&node.name).cloned().unwrap_or_else(own);
+            let key = match keys.get(&node.name) {
+                Some(key) => key.clone(),
+                None => consensus_key::public_key(plan, &node.name),
+            };
             json!({
                 "address": key.address,
                 "pub_key": consensus_key::to_json(&key.public),
@@ -440,7 +466,7 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
     // Without a state from a file, the fields of the application are unknown.
     let has_state = document.get("app_state").is_some();
     let errors = genesis::apply(&mut document, &Value::Null, &plan.network.config, &|path| {
-        genesis::may_add_field(&plan.network, path) || !has_state && genesis::is_in_app_state(path)
+        genesis::may_add_field(&plan.network, path) || (!has_state && genesis::is_in_app_state(path))
     });
     (document, errors)
 }

@@ -113,8 +113,10 @@ impl Chain for CosmosSdk {
             });
         }
         let rest = name.strip_prefix("0.45.").or_else(|| name.strip_prefix("0.46."))?;
-        let fits = !rest.is_empty() && rest.len() <= 3 && rest.bytes().all(|byte| byte.is_ascii_digit());
-        fits.then(|| Version {
+        if rest.is_empty() || rest.len() > 3 || !rest.bytes().all(|byte| byte.is_ascii_digit()) {
+            return None;
+        }
+        Some(Version {
             binary: Some(format!("simd-{name}")),
             reported_version: Some(name.to_owned()),
             ..Version::default()
@@ -128,7 +130,8 @@ impl Chain for CosmosSdk {
     }
 
     fn detect(&self, plan: &Plan, outputs: &JobOutputs) -> Result<BTreeMap<String, Value>, ChainError> {
-        let (network, version) = (&plan.network, &plan.network.version);
+        let network = &plan.network;
+        let version = &network.version;
         if network.nodes.iter().all(|node| node.version != *version) {
             let reason =
                 format!("no node runs the network's version {version}, whose binary must generate the genesis");
@@ -160,7 +163,10 @@ impl Chain for CosmosSdk {
                     .parse()
                     .map_err(|error| ChainError::of_config(node, format!("app.toml: {error}")))?;
                 variables["app_defaults"] = defaults::without_addresses(own).into();
-                app.as_object_mut().map(|keys| keys.remove("minimum-gas-prices"));
+                // The node's own file decides which prices it accepts.
+                if let Some(keys) = app.as_object_mut() {
+                    keys.remove("minimum-gas-prices");
+                }
             }
             for (key, value) in network.config.iter().chain(&node.config) {
                 set_app_key(&mut app, key, value)?;
@@ -248,8 +254,11 @@ impl Configuration for CosmosSdk {
     fn check_paths(&self, plan: &Plan, own: &BTreeMap<String, Value>) -> Vec<PathError> {
         let mut errors = genesis::check_paths(plan);
         let mut app = app_defaults(plan, None);
-        let keys = plan.network.config.iter().chain(own);
-        errors.extend(keys.filter_map(|(key, value)| set_app_key(&mut app, key, value).err()));
+        for (key, value) in plan.network.config.iter().chain(own) {
+            if let Err(error) = set_app_key(&mut app, key, value) {
+                errors.push(error);
+            }
+        }
         errors
     }
 
@@ -311,8 +320,10 @@ impl Transactions for CosmosSdk {
     }
 
     fn advise_on(&self, log: &str) -> Option<&'static str> {
-        log.contains("insufficient fee")
-            .then_some("raise `gas_price` in `[network.config]`, or remove it to let trialnet choose")
+        if !log.contains("insufficient fee") {
+            return None;
+        }
+        Some("raise `gas_price` in `[network.config]`, or remove it to let trialnet choose")
     }
 
     fn is_malformed(&self, log: &str) -> bool {
@@ -350,11 +361,10 @@ impl Bank for CosmosSdk {
         rpc: &'a Rpc,
         height: u64,
     ) -> RpcFuture<'a, TransferBalances> {
-        let read = move |account: Account| bank::balance(rpc, account.address(), denom(plan), height);
         Box::pin(async move {
             Ok(TransferBalances {
-                sender: read(account(plan, sender)).await?,
-                recipient: read(recipient(plan, sender)).await?,
+                sender: bank::balance(rpc, account(plan, sender).address(), denom(plan), height).await?,
+                recipient: bank::balance(rpc, recipient(plan, sender).address(), denom(plan), height).await?,
             })
         })
     }
@@ -435,21 +445,24 @@ fn is_sdk_key(key: &str) -> bool {
 
 /// Returns the output of the definition's only job.
 fn setup_output(outputs: &JobOutputs) -> Result<&JobOutput, ChainError> {
-    (outputs.get("genesis")).ok_or_else(|| genesis::error("the `init` job that generates the genesis has not run"))
+    outputs
+        .get("genesis")
+        .ok_or_else(|| genesis::error("the `init` job that generates the genesis has not run"))
 }
 
 /// Returns the `app.toml` settings that trialnet needs for a node with these addresses.
 fn app_defaults(plan: &Plan, reserved: Option<&NodeAddresses>) -> Value {
     let ip = reserved.map_or(IpAddr::from(Ipv4Addr::LOCALHOST), |node| node.ip);
-    let port = |name: &str, default| {
-        reserved
-            .and_then(|node| node.ports.get(name).copied())
-            .unwrap_or(default)
-    };
+    let rest_port = reserved
+        .and_then(|node| node.ports.get("rest").copied())
+        .unwrap_or(1317);
+    let grpc_port = reserved
+        .and_then(|node| node.ports.get("grpc").copied())
+        .unwrap_or(9090);
     let mut document = json!({
         "minimum-gas-prices": format!("0{}", denom(plan)),
-        "api": { "enable": true, "address": format!("tcp://{ip}:{}", port("rest", 1317)) },
-        "grpc": { "enable": true, "address": format!("{ip}:{}", port("grpc", 9090)) },
+        "api": { "enable": true, "address": format!("tcp://{ip}:{rest_port}") },
+        "grpc": { "enable": true, "address": format!("{ip}:{grpc_port}") },
         "grpc-web": { "enable": false, "address": format!("{ip}:9091") },
     });
     if plan.network.nodes.iter().any(|node| node.sync == SyncMode::State) {
@@ -484,17 +497,25 @@ async fn send_in_sequence(
     count: usize,
     make: impl Fn(u64) -> Vec<u8>,
 ) -> Vec<Result<String, RpcError>> {
-    let build = |first: u64| (first..=u64::MAX).take(count).map(&make).collect::<Vec<_>>();
-    let mut results = rpc.send_txs(&build(first)).await;
-    if let Some(expected) = results[0].as_ref().err().and_then(expected_sequence) {
-        results = rpc.send_txs(&build(expected)).await;
+    let mut results = rpc.send_txs(&build_in_sequence(first, count, &make)).await;
+    if let Err(error) = &results[0]
+        && let Some(expected) = expected_sequence(error)
+    {
+        results = rpc.send_txs(&build_in_sequence(expected, count, &make)).await;
     }
-    for error in results.iter_mut().filter_map(|result| result.as_mut().err()) {
-        if let (Some(expected), RpcError::Refused { message, .. }) = (expected_sequence(error), error) {
+    for result in &mut results {
+        if let Err(error) = result
+            && let Some(expected) = expected_sequence(error)
+            && let RpcError::Refused { message, .. } = error
+        {
             *message = format!("the node now expects the sequence number {expected}");
         }
     }
     results
+}
+
+fn build_in_sequence(first: u64, count: usize, make: impl Fn(u64) -> Vec<u8>) -> Vec<Vec<u8>> {
+    (first..=u64::MAX).take(count).map(make).collect()
 }
 
 /// Parses the expected sequence from an `ErrWrongSequence`: `account sequence mismatch, expected 5, got 4`.
@@ -547,27 +568,34 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
     let name = operator(owner);
     let account = account(plan, &name);
 
-    let message = match before {
-        _ if plan.steps.get(step_index).map(change_method) == Some(ChangeMethod::Unjail) => unjail(&account),
-        Some(before) => restake(&account, before, *power),
-        None => Candidate {
+    let message = if plan.steps.get(step_index).map(change_method) == Some(ChangeMethod::Unjail) {
+        unjail(&account)
+    } else if let Some(before) = before {
+        restake(&account, before, *power)
+    } else {
+        let candidate = Candidate {
             moniker: owner,
             key: &consensus_key::public_key(plan, owner).public,
             power: *power,
-        }
-        .message(&account),
+        };
+        candidate.message(&account)
     };
+    // Each earlier staking transaction and each vote has used one of the operator's sequence numbers.
     let sequence = (earlier.len() + count_votes(plan, owner, step_index)) as u64;
     sign(plan, &name, &account, sequence, &message, "")
 }
 
 /// Returns on how many proposals the operator of `owner` has voted before the step with index `before`.
 fn count_votes(plan: &Plan, owner: &str, before: usize) -> usize {
-    let has_voted = |step: &Step| step.index < before && has_stake(plan, owner, step.index);
-    let saved = plan
+    let mut votes = plan
         .saved_plan()
         .map_or(0, |saved| count_votes(saved, owner, usize::MAX));
-    saved + plan.proposals().filter(|(step, ..)| has_voted(step)).count()
+    for (step, ..) in plan.proposals() {
+        if step.index < before && has_stake(plan, owner, step.index) {
+            votes += 1;
+        }
+    }
+    votes
 }
 
 /// Returns the stake of the validator of `owner` after all steps of `plan`, with its slashes for downtime.
@@ -593,7 +621,7 @@ fn staked_tokens(plan: &Plan, owner: &str) -> u128 {
 /// Returns the voting power after each staking transaction that the operator of `owner` has sent before the step with
 /// index `before`, starting with its genesis transaction.
 fn staked_powers(plan: &Plan, owner: &str, before: usize) -> Vec<u64> {
-    let initial = match plan.saved_plan() {
+    let mut powers = match plan.saved_plan() {
         Some(saved) => staked_powers(saved, owner, usize::MAX),
         None => genesis_validators(plan)
             .find(|node| node.name == owner)
@@ -601,15 +629,15 @@ fn staked_powers(plan: &Plan, owner: &str, before: usize) -> Vec<u64> {
             .into_iter()
             .collect::<Vec<_>>(),
     };
-    // Key moves and jailing keep the stake and involve no transaction.
-    let sends_tx = |step: &Step| {
-        !matches!(step.action, Action::Upgrade(_) | Action::Expect(_)) && change_method(step) != ChangeMethod::Jail
-    };
-    let later = (plan.power_changes())
-        .filter(|(step, ..)| step.index < before && sends_tx(step))
-        .filter(|(step, node, _)| owner_of_key(plan, node, step.index) == owner)
-        .map(|(.., power)| power);
-    initial.into_iter().chain(later).collect()
+    for (step, node, power) in plan.power_changes() {
+        // Key moves and jailing keep the stake and involve no transaction.
+        let sends_tx =
+            !matches!(step.action, Action::Upgrade(_) | Action::Expect(_)) && change_method(step) != ChangeMethod::Jail;
+        if step.index < before && sends_tx && owner_of_key(plan, node, step.index) == owner {
+            powers.push(power);
+        }
+    }
+    powers
 }
 
 /// Returns whether the operator of `owner` has a stake at the step with index `step`. Only such operators vote, because
@@ -631,15 +659,16 @@ fn change_method(step: &Step) -> ChangeMethod {
 fn owner_of_key<'a>(plan: &'a Plan, node: &'a str, step: usize) -> &'a str {
     let earlier = plan.upgrades().filter(|(other, _)| other.index < step);
     let moves: Vec<&KeyMove> = earlier.filter_map(|(_, upgrade)| upgrade.keys.as_ref()).collect();
-    moves.iter().rev().fold(node, |node, KeyMove { from, to, .. }| {
-        if node == from {
-            to
-        } else if node == to {
-            from
-        } else {
-            node
+    // Follow the key back through the swaps, from the latest to the first.
+    let mut owner = node;
+    for KeyMove { from, to, .. } in moves.into_iter().rev() {
+        if owner == from {
+            owner = to;
+        } else if owner == to {
+            owner = from;
         }
-    })
+    }
+    owner
 }
 
 #[cfg(test)]

@@ -83,7 +83,11 @@ impl Chain for Declarative {
         if queries.signs_ethereum_txs() {
             return Some(Workload::Transfers(&ethereum::Signer));
         }
-        (queries.read_key.is_some() && (queries.commits_on_send() || queries.can_find_tx())).then_some(Workload::Writes)
+        let can_confirm_writes = queries.commits_on_send() || queries.can_find_tx();
+        if queries.read_key.is_none() || !can_confirm_writes {
+            return None;
+        }
+        Some(Workload::Writes)
     }
 
     fn capabilities(&self) -> ChainCapabilities {

@@ -69,9 +69,13 @@ impl Chain for Devnode {
 
     /// Accepts any simple name, because all versions use the same binary, which reports the configured version.
     fn version(&self, name: &str) -> Option<Version> {
-        let is_valid_char = |char: char| char.is_ascii_alphanumeric() || "._-+".contains(char);
-        let fits = !name.is_empty() && name.len() <= 64 && name.chars().all(is_valid_char);
-        fits.then(|| Version {
+        let has_valid_chars = name
+            .chars()
+            .all(|char| char.is_ascii_alphanumeric() || "._-+".contains(char));
+        if name.is_empty() || name.len() > 64 || !has_valid_chars {
+            return None;
+        }
+        Some(Version {
             reported_version: Some(name.to_owned()),
             ..Version::default()
         })
@@ -92,14 +96,10 @@ impl Chain for Devnode {
     }
 
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
-        let time = |key: &str, default: u64| {
-            let given = network.config.get(key).and_then(Value::as_str);
-            given.and_then(duration).map_or(default, |time| Ms::from(time).0)
-        };
         let block = network.block_time.0;
         // The devnode's defaults. Each further round adds half of the base timeouts.
-        let propose = time("timeout_propose", (2 * block + 200).max(400));
-        let vote = time("timeout_precommit", block.max(200));
+        let propose = configured_ms(network, "timeout_propose").unwrap_or((2 * block + 200).max(400));
+        let vote = configured_ms(network, "timeout_precommit").unwrap_or(block.max(200));
         trialnet_chain::bft_invariants(network, |round| (propose + vote) * (2 + round) / 2)
     }
 
@@ -193,12 +193,27 @@ fn list(value: &Value) -> &[Value] {
 
 /// Parses a misbehavior or a list of them.
 fn misbehaviors(value: &Value) -> Result<Vec<Spec>, ConfigProblem> {
-    let wrong = |expected: &str| ConfigProblem::wrong_value(MISBEHAVE, expected, value);
-    let parse = |one: &Value| match one.as_str().map(str::parse) {
-        Some(spec) => spec.map_err(|error| wrong(&format!("valid misbehaviors ({error})"))),
-        None => Err(wrong("a misbehavior such as \"crash@15\", or a list of them")),
-    };
-    list(value).iter().map(parse).collect()
+    let mut specs = Vec::new();
+    for element in list(value) {
+        let Some(text) = element.as_str() else {
+            let expected = "a misbehavior such as \"crash@15\", or a list of them";
+            return Err(ConfigProblem::wrong_value(MISBEHAVE, expected, value));
+        };
+        match text.parse::<Spec>() {
+            Ok(spec) => specs.push(spec),
+            Err(error) => {
+                let expected = format!("valid misbehaviors ({error})");
+                return Err(ConfigProblem::wrong_value(MISBEHAVE, &expected, value));
+            }
+        }
+    }
+    Ok(specs)
+}
+
+/// Returns the milliseconds of the duration that the network's `config` gives to `key`.
+fn configured_ms(network: &Network, key: &str) -> Option<u64> {
+    let text = network.config.get(key)?.as_str()?;
+    Some(Ms::from(duration(text)?).0)
 }
 
 fn duration(text: &str) -> Option<Duration> {

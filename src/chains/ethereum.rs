@@ -14,7 +14,7 @@ use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances};
 use trialnet_chain::{Accounts, Contracts, Transactions};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Call, Load, Plan};
-use trialnet_rpc::{BatchFuture, EthClient, Rpc, RpcFuture};
+use trialnet_rpc::{BatchFuture, EthClient, Rpc, RpcError, RpcFuture};
 
 use self::tx::Transaction;
 
@@ -44,12 +44,14 @@ impl Transactions for Signer {
                 Ok(nonce) => nonce,
                 Err(error) => return vec![Err(error); numbers.len()],
             };
-            let build = |nonce| match &load.call {
-                Some(Call { contract, input }) => deploy_or_call(plan, &sender, nonce, Some(contract), input),
-                None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
-            };
-            rpc.send_txs(&(first..).take(numbers.len()).map(build).collect::<Vec<_>>())
-                .await
+            let mut txs = Vec::new();
+            for nonce in (first..).take(numbers.len()) {
+                txs.push(match &load.call {
+                    Some(Call { contract, input }) => deploy_or_call(plan, &sender, nonce, Some(contract), input),
+                    None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
+                });
+            }
+            rpc.send_txs(&txs).await
         })
     }
 }
@@ -72,12 +74,10 @@ impl Bank for Signer {
         rpc: &'a Rpc,
         height: u64,
     ) -> RpcFuture<'a, TransferBalances> {
-        let read =
-            move |key: Key| async move { create_client(plan, rpc).total_balance(&[key.address()], height).await };
         Box::pin(async move {
             Ok(TransferBalances {
-                sender: read(account(plan, sender)).await?,
-                recipient: read(receiver(plan, sender)).await?,
+                sender: read_balance(plan, rpc, account(plan, sender), height).await?,
+                recipient: read_balance(plan, rpc, receiver(plan, sender), height).await?,
             })
         })
     }
@@ -97,6 +97,10 @@ impl Bank for Signer {
     }
 }
 
+async fn read_balance(plan: &Plan, rpc: &Rpc, key: Key, height: u64) -> Result<u128, RpcError> {
+    create_client(plan, rpc).total_balance(&[key.address()], height).await
+}
+
 fn create_client(plan: &Plan, rpc: &Rpc) -> EthClient {
     EthClient::new(rpc.connection().with_client_path(plan.network.queries()))
 }
@@ -111,8 +115,10 @@ impl Contracts for Signer {
 /// Returns the value of the template variable `genesis_alloc`: `{"0xADDRESS": {"balance": "0xWEI"}, …}`.
 pub(crate) fn genesis_alloc(plan: &Plan) -> Value {
     let senders = sender_addresses(plan).map(|address| (address, BALANCE));
-    let entry = |(address, wei): (String, u128)| (format!("0x{address}"), json!({ "balance": format!("{wei:#x}") }));
-    senders.chain(account_balances(plan)).map(entry).collect()
+    senders
+        .chain(account_balances(plan))
+        .map(|(address, wei)| (format!("0x{address}"), json!({ "balance": format!("{wei:#x}") })))
+        .collect()
 }
 
 /// Returns the key of the account that is derived from `name`, such as the ID of a `tx` step.

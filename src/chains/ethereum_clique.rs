@@ -71,8 +71,10 @@ impl Chain for Clique {
     /// Returns the defaults for geth 1.12.x and 1.13.x. Later versions have no Clique, and earlier ones are untested.
     fn version(&self, name: &str) -> Option<Version> {
         let rest = name.strip_prefix("1.12.").or_else(|| name.strip_prefix("1.13."))?;
-        let fits = !rest.is_empty() && rest.len() <= 4 && rest.bytes().all(|byte| byte.is_ascii_digit());
-        fits.then(|| Version {
+        if rest.is_empty() || rest.len() > 4 || !rest.bytes().all(|byte| byte.is_ascii_digit()) {
+            return None;
+        }
+        Some(Version {
             binary: Some(format!("geth-{name}")),
             image: Some(format!("ethereum/client-go:v{name}")),
             reported_version: Some(name.to_owned()),
@@ -148,7 +150,10 @@ impl Configuration for Clique {
     fn check_version(&self, version: &str) -> Result<(), &'static str> {
         let minor = version.trim_start_matches('v').strip_prefix("1.");
         let minor = minor.and_then(|rest| rest.split('.').next()?.parse::<u64>().ok());
-        minor.is_none_or(|minor| minor < 14).ok_or(CLIQUE_REMOVED)
+        if minor.is_some_and(|minor| minor >= 14) {
+            return Err(CLIQUE_REMOVED);
+        }
+        Ok(())
     }
 
     fn check_combined_config(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
@@ -216,11 +221,12 @@ impl GenesisReports for Clique {
     fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String> {
         Box::pin(async {
             let info = call(rpc, "admin_nodeInfo", json!([])).await?;
-            let config = info
-                .pointer("/protocols/eth/config")
-                .filter(|config| config.is_object());
-            let missing = || RpcError::invalid_response("`admin_nodeInfo` has no chain configuration");
-            config.map(forks::describe_reported).ok_or_else(missing)
+            match info.pointer("/protocols/eth/config") {
+                Some(config) if config.is_object() => Ok(forks::describe_reported(config)),
+                _ => Err(RpcError::invalid_response(
+                    "`admin_nodeInfo` has no chain configuration",
+                )),
+            }
         })
     }
 }
@@ -277,15 +283,21 @@ fn sealers(plan: &Plan) -> Vec<[u8; 20]> {
 fn node_variables(plan: &Plan, node: &Node, sealers: &[[u8; 20]]) -> Result<Value, ChainError> {
     let mut settings = node_settings(plan, node, |key, value| {
         let value = config::check(key, value)?;
-        Ok((key != config::VERBOSITY && !forks::is_scheduled(key)).then_some(value))
+        if key == config::VERBOSITY || forks::is_scheduled(key) {
+            return Ok(None);
+        }
+        Ok(Some(value))
     })?;
     let forks = forks::keys(&plan.network.config, &node.config);
     settings.extend(forks.iter().map(|(key, height)| (key.as_str(), height.clone())));
     let key = Key::derive(plan.key_seed(), Purpose::Validator, node.key_owner());
     let seals_first_block = sealers.get(1) == Some(&key.account());
     // A future sealer has its key from the start. Other nodes reject its blocks until it is voted in.
-    let keystore = (plan.ever_validates(node) || node.double_signs_as().is_some())
-        .then(|| json_file(&keystore::keystore_file(&key, seals_first_block)));
+    let keystore = if plan.ever_validates(node) || node.double_signs_as().is_some() {
+        Some(json_file(&keystore::keystore_file(&key, seals_first_block)))
+    } else {
+        None
+    };
     Ok(json!({ "settings": settings, "account": key.address(), "keystore": keystore }))
 }
 

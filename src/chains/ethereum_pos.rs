@@ -49,7 +49,10 @@ impl Chain for ProofOfStake {
         };
         let components = components.iter().map(|name| ((*name).to_owned(), executable.clone()));
         let parts: Vec<_> = number.split('.').map(|part| part.parse::<u16>().ok()).collect();
-        matches!(parts[..], [Some(1), Some(_), Some(_)]).then(|| Version {
+        if !matches!(parts[..], [Some(1), Some(_), Some(_)]) {
+            return None;
+        }
+        Some(Version {
             components: components.collect(),
             reported_version: Some(format!("{label} {number}")),
             ..Version::default()
@@ -93,22 +96,26 @@ impl Configuration for ProofOfStake {
 
     /// Checks that a node's forks are in order, and that its genesis block is that of the network.
     fn check_combined_config(&self, network: &Network, own: &BTreeMap<String, Value>) -> Result<(), ConfigProblem> {
-        let shared = BTreeMap::new();
-        let (forks, of_network) = (schedule(network, own), schedule(network, &shared));
+        let forks = schedule(network, own);
+        let of_network = schedule(network, &BTreeMap::new());
         if let Some(pair) = forks.windows(2).find(|pair| pair[0].epoch > pair[1].epoch) {
-            let (earlier, later) = (pair[0].name, pair[1].name);
+            let earlier = pair[0].name;
+            let later = pair[1].name;
             let problem = ConfigProblem::of_value(format!("{later} cannot activate before {earlier}"));
             return Err(problem.with_help(format!("set `{later}_epoch` to a later epoch, or to `false`")));
         }
-        let differs = |(fork, other): &(&Fork, &Fork)| {
-            (fork.epoch == 0) != (other.epoch == 0) || (fork.epoch == 0 && !fork.is_in_execution_genesis)
-        };
-        let Some((Fork { name, .. }, _)) = forks.iter().zip(&of_network).find(differs) else {
-            return Ok(());
-        };
-        let message = format!("{name} must be active from genesis in all clients or in none");
-        let help = format!("set `{name}_epoch` to 1 or more, both here and in `[network.config]`");
-        Err(ConfigProblem::of_value(message).with_help(help))
+        for (fork, shared) in forks.iter().zip(&of_network) {
+            let is_from_genesis = fork.epoch == 0;
+            let differs_from_network = is_from_genesis != (shared.epoch == 0);
+            let differs_between_clients = is_from_genesis && !fork.is_in_execution_genesis;
+            if differs_from_network || differs_between_clients {
+                let name = fork.name;
+                let message = format!("{name} must be active from genesis in all clients or in none");
+                let help = format!("set `{name}_epoch` to 1 or more, both here and in `[network.config]`");
+                return Err(ConfigProblem::of_value(message).with_help(help));
+            }
+        }
+        Ok(())
     }
 
     fn initial_height(&self, network: &Network) -> Option<u64> {
@@ -127,12 +134,21 @@ struct Fork {
 
 /// Returns the configurable forks, in order, for a node whose keys (`own`) override those of the network.
 fn schedule(network: &Network, own: &BTreeMap<String, Value>) -> Vec<Fork> {
-    let get = |key: &str| own.get(key).or_else(|| network.config.get(key));
-    let last = get(LAST_FORK).and_then(|last| FORKS.iter().position(|name| *last == *name));
-    let describe = |(index, name): (usize, &'static str)| Fork {
-        name,
-        epoch: (get(&format!("{name}_epoch")).and_then(Value::as_u64)).unwrap_or(u64::MAX),
-        is_in_execution_genesis: last.is_none_or(|last| index <= last),
-    };
-    FORKS.into_iter().enumerate().skip(1).map(describe).collect()
+    let last = setting(network, own, LAST_FORK).and_then(|last| FORKS.iter().position(|name| *last == *name));
+    let mut forks = Vec::new();
+    // The first fork is always active.
+    for (index, name) in FORKS.into_iter().enumerate().skip(1) {
+        let epoch = setting(network, own, &format!("{name}_epoch")).and_then(Value::as_u64);
+        forks.push(Fork {
+            name,
+            epoch: epoch.unwrap_or(u64::MAX),
+            is_in_execution_genesis: last.is_none_or(|last| index <= last),
+        });
+    }
+    forks
+}
+
+/// Returns the value of `key` in a node's `own` keys, or else in those of the network.
+fn setting<'a>(network: &'a Network, own: &'a BTreeMap<String, Value>, key: &str) -> Option<&'a Value> {
+    own.get(key).or_else(|| network.config.get(key))
 }

@@ -170,10 +170,9 @@ const KEYS: &[(&str, ValueKind, &[Family])] = &[
 
 /// Validates a `config.toml` key and returns its value as TOML. If `family` is `None`, keys of any release are valid.
 pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
-    let applies = |families: &[Family]| family.is_none_or(|family| families.contains(&family));
     match KEYS.iter().find(|(known, ..)| *known == key) {
         Some((super::PPROF_KEY, ..)) => check_pprof(value),
-        Some((_, kind, families)) if applies(families) => kind.check(key, value),
+        Some((_, kind, families)) if is_among(family, families) => kind.check(key, value),
         Some((.., families)) => {
             let series: Vec<&str> = families.iter().copied().map(series_name).collect();
             let problem = ConfigProblem::of_key(format!("this version of CometBFT has no key `{key}`"));
@@ -182,7 +181,7 @@ pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<
         None => {
             let settable = KEYS
                 .iter()
-                .filter(|(_, kind, families)| kind.is_settable() && applies(families));
+                .filter(|(_, kind, families)| kind.is_settable() && is_among(family, families));
             let known: Vec<&str> = settable.map(|(known, ..)| *known).collect();
             let help = "keys are written as `section.key`, as in CometBFT's config.toml, for example \
                         `consensus.timeout_propose`";
@@ -190,6 +189,11 @@ pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<
             Err(problem.with_help(help).with_suggestion(key, &known))
         }
     }
+}
+
+/// Returns whether `family` is one of `families`. `None` stands for any release.
+fn is_among(family: Option<Family>, families: &[Family]) -> bool {
+    family.is_none_or(|family| families.contains(&family))
 }
 
 /// Returns whether any release of CometBFT has this key.

@@ -60,15 +60,21 @@ pub(crate) fn address_of(public: &[u8]) -> Vec<u8> {
 }
 
 fn derive_secp256k1(plan: &Plan, owner: &str) -> Option<secp256k1::Key> {
-    (type_of(plan, owner) == SECP256K1).then(|| secp256k1::Key::derive(plan.key_seed(), Purpose::Validator, owner))
+    if type_of(plan, owner) != SECP256K1 {
+        return None;
+    }
+    Some(secp256k1::Key::derive(plan.key_seed(), Purpose::Validator, owner))
 }
 
 /// Returns the public key that the node `owner` starts with.
 pub(crate) fn public_key(plan: &Plan, owner: &str) -> ValidatorKey {
     let directory = plan.network.data.directories.get(owner);
     let ready_made = directory.and_then(|directory| BASE64.decode(directory.consensus_key.as_ref()?).ok());
-    let derived = || Some(derive_secp256k1(plan, owner)?.compressed_point().to_vec());
-    let Some(point) = ready_made.or_else(derived) else {
+    let point = if let Some(point) = ready_made {
+        point
+    } else if let Some(key) = derive_secp256k1(plan, owner) {
+        key.compressed_point().to_vec()
+    } else {
         return ed25519(plan.key_seed(), owner);
     };
     ValidatorKey {

@@ -90,8 +90,9 @@ fn decide(values: &Values) -> EmptyBlocks {
 fn read_config(plan: &Plan, node: &Node) -> Values {
     let mut values = Values::new();
     for key in KEYS {
-        let value = node.config.get(key).or(plan.network.config.get(key));
-        values.extend(value.map(|value| (key, value.clone())));
+        if let Some(value) = node.config.get(key).or(plan.network.config.get(key)) {
+            values.insert(key, value.clone());
+        }
     }
     values
 }
@@ -103,8 +104,9 @@ fn read_file(settings: &ProcessSettings, variables: &Variables) -> Option<Values
     let root: Value = toml::from_slice(file.content.inline_bytes()).ok()?;
     let mut values = Values::new();
     for key in KEYS {
-        let value = root.pointer(&format!("/{}", key.replace('.', "/")));
-        values.extend(value.map(|value| (key, value.clone())));
+        if let Some(value) = root.pointer(&format!("/{}", key.replace('.', "/"))) {
+            values.insert(key, value.clone());
+        }
     }
     Some(values)
 }

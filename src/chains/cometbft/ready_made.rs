@@ -52,20 +52,7 @@ struct CosmosState {
 
 /// See [`Configuration::read_home`](trialnet_chain::Configuration::read_home).
 pub(crate) fn read_home(home: &Path) -> Result<ReadyMadeHome, String> {
-    let invalid = |file: &str| format!("{} has no valid key", home.join(file).display());
-    let read_key = |file: &str, pointer: &str| -> Result<Option<Vec<u8>>, String> {
-        let decode = |text: String| {
-            BASE64
-                .decode(serde_json::from_str::<Value>(&text).ok()?.pointer(pointer)?.as_str()?)
-                .ok()
-        };
-        read_text(home, file)?
-            .map(|text| decode(text).ok_or_else(|| invalid(file)))
-            .transpose()
-    };
-    // An Ed25519 private key ends with the public key.
-    let to_id = |private: Vec<u8>| Some(hex::encode(address_of(private.get(32..64)?)));
-    let peer_id = read_key(NODE_KEY, "/priv_key/value")?.map(|key| to_id(key).ok_or_else(|| invalid(NODE_KEY)));
+    let node_key = read_key(home, NODE_KEY, "/priv_key/value")?;
     let mut config = read_config(home)?;
     let timeouts = config.extract_if(.., |key, _| {
         key.starts_with("consensus.timeout_") && super::config::is_known(key)
@@ -73,17 +60,50 @@ pub(crate) fn read_home(home: &Path) -> Result<ReadyMadeHome, String> {
     let timeouts: BTreeMap<_, _> = timeouts.collect();
     let pause = timeouts.get("consensus.timeout_commit").and_then(Value::as_str);
     config.retain(|key, value| {
-        [EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL].contains(&key.as_str()) || key == METRICS_KEY && *value == true
+        [EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL].contains(&key.as_str()) || (key == METRICS_KEY && *value == true)
     });
+    let peer_id = match node_key {
+        Some(private) => Some(peer_id_of(&private).ok_or_else(|| describe_invalid_key(home, NODE_KEY))?),
+        None => None,
+    };
+    let consensus_key = read_key(home, CONSENSUS_KEY, "/pub_key/value")?;
+    let genesis = match read_text(home, GENESIS)? {
+        Some(text) => Some(parse_genesis(&home.join(GENESIS), &text)?),
+        None => None,
+    };
     Ok(ReadyMadeHome {
-        peer_id: peer_id.transpose()?,
-        consensus_key: read_key(CONSENSUS_KEY, "/pub_key/value")?.map(|key| BASE64.encode(key)),
-        genesis: read_text(home, GENESIS)?
-            .map(|text| parse_genesis(&home.join(GENESIS), &text))
-            .transpose()?,
-        timing: (pause.and_then(parse_duration)).map(|pause| (pause + Ms(CONSENSUS_OVERHEAD_MS), timeouts.clone())),
+        peer_id,
+        consensus_key: consensus_key.map(|key| BASE64.encode(key)),
+        genesis,
+        timing: pause
+            .and_then(parse_duration)
+            .map(|pause| (pause + Ms(CONSENSUS_OVERHEAD_MS), timeouts.clone())),
         config,
     })
+}
+
+/// Returns the key at the JSON `pointer` of a file in `home`; `None` if there is no such file.
+fn read_key(home: &Path, file: &str, pointer: &str) -> Result<Option<Vec<u8>>, String> {
+    let Some(text) = read_text(home, file)? else {
+        return Ok(None);
+    };
+    if let Ok(document) = serde_json::from_str::<Value>(&text)
+        && let Some(Value::String(encoded)) = document.pointer(pointer)
+        && let Ok(key) = BASE64.decode(encoded)
+    {
+        return Ok(Some(key));
+    }
+    Err(describe_invalid_key(home, file))
+}
+
+fn describe_invalid_key(home: &Path, file: &str) -> String {
+    format!("{} has no valid key", home.join(file).display())
+}
+
+fn peer_id_of(private_key: &[u8]) -> Option<String> {
+    // An Ed25519 private key ends with the public key.
+    let public_key = private_key.get(32..64)?;
+    Some(hex::encode(address_of(public_key)))
 }
 
 /// Returns the voting power of each validator that a genesis lists or creates, by its public key.
@@ -148,16 +168,22 @@ fn read_text(home: &Path, file: &str) -> Result<Option<String>, String> {
 fn read_config(home: &Path) -> Result<BTreeMap<String, Value>, String> {
     let parsed = toml::from_str(&read_text(home, CONFIG)?.unwrap_or_default());
     let root: Value = parsed.map_err(|error| format!("{} is invalid: {error}", home.join(CONFIG).display()))?;
-    let (mut values, mut pending) = (BTreeMap::new(), vec![(String::new(), root)]);
+    let mut values = BTreeMap::new();
+    let mut pending = vec![(String::new(), root)];
     while let Some((key, value)) = pending.pop() {
-        let is_assigned = key != "moniker" && is_managed(&key) || [PEX, PPROF_KEY, SIGNER_KEY].contains(&key.as_str());
+        let is_assigned =
+            (key != "moniker" && is_managed(&key)) || [PEX, PPROF_KEY, SIGNER_KEY].contains(&key.as_str());
         match value {
             Value::Object(table) => {
-                let join = |name: &str| format!("{key}.{name}").trim_start_matches('.').to_owned();
-                pending.extend(table.into_iter().map(|(name, value)| (join(&name), value)));
+                for (name, inner) in table {
+                    let inner_key = format!("{key}.{name}").trim_start_matches('.').to_owned();
+                    pending.push((inner_key, inner));
+                }
             }
             _ if is_assigned || value.as_str().is_some_and(is_address) => {}
-            _ => drop(values.insert(key, value)),
+            _ => {
+                values.insert(key, value);
+            }
         }
     }
     Ok(values)
@@ -175,8 +201,8 @@ impl ReadyMadeFiles<'_> {
 
     /// Returns the text of a file in the directory of `node`; `None` if it has no such file.
     pub(crate) fn read(&self, node: &str, file: &str) -> Result<Option<String>, ChainError> {
-        let text = self.home(node).map(|home| read_text(&home.from, file)).transpose();
-        Ok(text.map_err(|reason| ChainError::new(node, reason))?.flatten())
+        let Some(home) = self.home(node) else { return Ok(None) };
+        read_text(&home.from, file).map_err(|reason| ChainError::new(node, reason))
     }
 
     /// Returns the text of the genesis; `None` if trialnet generates it.
@@ -206,9 +232,9 @@ impl ReadyMadeFiles<'_> {
 
     /// Returns the values of `config.toml` that `node` keeps, by dotted key.
     pub(super) fn settings(&self, node: &str) -> Result<BTreeMap<String, Value>, ChainError> {
-        let settings = self.home(node).map(|home| read_config(&home.from)).transpose();
-        Ok(settings
-            .map_err(|reason| ChainError::new(node, reason))?
-            .unwrap_or_default())
+        let Some(home) = self.home(node) else {
+            return Ok(BTreeMap::new());
+        };
+        read_config(&home.from).map_err(|reason| ChainError::new(node, reason))
     }
 }

@@ -51,5 +51,6 @@ pub(super) fn account_number(plan: &Plan, name: &str) -> u64 {
         return *number;
     }
     let index = accounts(plan).iter().position(|other| other == name);
-    (plan.network.overrides.first_account_number.unwrap_or(0)).saturating_add(index.unwrap_or(0) as u64)
+    let first = plan.network.overrides.first_account_number.unwrap_or(0);
+    first.saturating_add(index.unwrap_or(0) as u64)
 }

@@ -12,8 +12,9 @@ const PAGE: u64 = 500;
 /// Returns the sum of all balances, including module accounts, and the bank's supply after the block at `height`.
 pub(crate) async fn balances(rpc: &Rpc, denom: &str, height: u64) -> Result<Balances, RpcError> {
     let client = CometClient::new(rpc.connection());
-    let denom = || denom.to_owned();
-    let request = proto::QuerySupplyOfRequest { denom: denom() };
+    let request = proto::QuerySupplyOfRequest {
+        denom: denom.to_owned(),
+    };
     let path = "/cosmos.bank.v1beta1.Query/SupplyOf";
     let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
     let supply = parse_amount(&response).ok_or_else(|| unreadable("the supply cannot be decoded"))?;
@@ -21,7 +22,7 @@ pub(crate) async fn balances(rpc: &Rpc, denom: &str, height: u64) -> Result<Bala
     let mut next = Vec::new();
     loop {
         let request = proto::QueryDenomOwnersRequest {
-            denom: denom(),
+            denom: denom.to_owned(),
             pagination: proto::PageRequest { key: next, limit: PAGE },
         };
         let path = "/cosmos.bank.v1beta1.Query/DenomOwners";

@@ -71,37 +71,54 @@ async fn read_funds(rpc: &Rpc, funder: &Account) -> Result<BTreeMap<String, u128
         let message = "the operator has no tokens; `data.convert` must fund `{{ operator.address }}`";
         return Err(RpcError::invalid_response(message));
     }
-    let parse = |Coin { denom, amount }| (denom, amount.parse().unwrap_or(u128::MAX));
-    Ok(coins.into_iter().map(parse).collect())
+    Ok(coins
+        .into_iter()
+        .map(|Coin { denom, amount }| (denom, amount.parse().unwrap_or(u128::MAX)))
+        .collect())
 }
 
 /// Returns a transfer from the operator of `node` to each other account. The scenario's accounts get their declared
 /// balance. Trialnet's own share at most half of the `funds`.
 fn build_transfers(plan: &Plan, node: &str, funds: &BTreeMap<String, u128>) -> Vec<Any> {
-    let (names, from) = (accounts(plan), account(plan, &operator(node)).address());
-    let share = |denom: &str| funds.get(denom).map_or(0, |amount| amount / (2 * names.len() as u128));
-    let transfer = |name: &String| {
+    let names = accounts(plan);
+    let funder = operator(node);
+    let from = account(plan, &funder).address();
+    let mut transfers = Vec::new();
+    for name in &names {
+        if *name == funder {
+            continue;
+        }
         let declared = declared_coins(plan, name);
         let is_limited = declared.is_none();
-        let coins = declared.unwrap_or_else(|| initial_coins(plan, 0));
-        let to_coin = |coin: &Value| {
-            let denom = coin["denom"].as_str()?.to_owned();
-            let amount: u128 = coin["amount"].as_str()?.parse().ok()?;
-            let amount = if is_limited { amount.min(share(&denom)) } else { amount };
-            (amount > 0).then(|| tx::coin((denom, amount)))
-        };
+        let wanted = declared.unwrap_or_else(|| initial_coins(plan, 0));
+        let mut coins = Vec::new();
+        for coin in wanted.as_array().into_iter().flatten() {
+            let Some((denom, mut amount)) = parse_coin(coin) else {
+                continue;
+            };
+            if is_limited {
+                let share = funds.get(denom).map_or(0, |total| total / (2 * names.len() as u128));
+                amount = amount.min(share);
+            }
+            if amount > 0 {
+                coins.push(tx::coin((denom.to_owned(), amount)));
+            }
+        }
         let send = proto::MsgSend {
             from: from.clone(),
             to: account(plan, name).address(),
-            amount: coins.as_array().into_iter().flatten().filter_map(to_coin).collect(),
+            amount: coins,
         };
-        any("/cosmos.bank.v1beta1.MsgSend", &send)
-    };
-    names
-        .iter()
-        .filter(|name| **name != operator(node))
-        .map(transfer)
-        .collect()
+        transfers.push(any("/cosmos.bank.v1beta1.MsgSend", &send));
+    }
+    transfers
+}
+
+/// Returns the denomination and the amount of a coin in JSON.
+fn parse_coin(coin: &Value) -> Option<(&str, u128)> {
+    let denom = coin["denom"].as_str()?;
+    let amount = coin["amount"].as_str()?.parse().ok()?;
+    Some((denom, amount))
 }
 
 async fn read_account(rpc: &Rpc, account: &Account) -> Result<proto::BaseAccount, RpcError> {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trialnet_chain::genesis::path;
 use trialnet_chain::{ChainError, ConfigProblem, PathError};
-use trialnet_model::Plan;
 use trialnet_model::definition::spec::JobOutput;
+use trialnet_model::{Network, Plan};
 
 use super::config::{BECH32_PREFIX, CORE, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
 use super::fee::GasPrices;
@@ -18,28 +18,39 @@ const KEYS: [&str; 5] = [BECH32_PREFIX, DENOM, GOV_VERSION, GAS_PRICE, FEE_MARKE
 
 /// Returns the value of each of [`KEYS`].
 pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Value>, ChainError> {
-    let (network, defaults) = (&plan.network, genesis::default_document(job)?);
+    let network = &plan.network;
+    let defaults = genesis::default_document(job)?;
     check_keys(plan, &defaults, job)?;
     check_tx_index(plan)?;
 
-    let given = |key: &str| network.config.get(key).and_then(Value::as_str).map(str::to_owned);
-    let prefix = given(BECH32_PREFIX).or_else(|| printed_prefix(job));
+    let prefix = configured_text(network, BECH32_PREFIX).or_else(|| printed_prefix(job));
     let prefix = prefix.ok_or_else(|| genesis::error("`keys add` printed no address; set `bech32_prefix`"))?;
     let denom = super::configured_denom(network).unwrap_or_else(|| genesis::bond_denom(&defaults["app_state"]));
     let denom = denom.to_owned();
     // The module has one table of parameters since SDK 0.47.
     let is_v1 = defaults["app_state"]["gov"]["params"].is_object();
-    let gov_version = given(GOV_VERSION).unwrap_or_else(|| if is_v1 { "v1" } else { "v1beta1" }.to_owned());
+    let detected_gov_version = if is_v1 { "v1" } else { "v1beta1" };
+    let gov_version = configured_text(network, GOV_VERSION).unwrap_or_else(|| detected_gov_version.to_owned());
     let (required, has_market) = required_gas_price(plan, &defaults, &denom);
-    let follows_market = network.config.get(FEE_MARKET).cloned();
-    let follows_market = follows_market.unwrap_or_else(|| (has_market && given(GAS_PRICE).is_none()).into());
-    let gas_price = given(GAS_PRICE).unwrap_or(required);
+    let given_price = configured_text(network, GAS_PRICE);
+    let follows_market = match network.config.get(FEE_MARKET) {
+        Some(given) => given.clone(),
+        None => Value::Bool(has_market && given_price.is_none()),
+    };
+    let gas_price = given_price.unwrap_or(required);
 
-    let values = [prefix, denom, gov_version, gas_price]
-        .map(Value::from)
-        .into_iter()
-        .chain([follows_market]);
+    let values = [
+        prefix.into(),
+        denom.into(),
+        gov_version.into(),
+        gas_price.into(),
+        follows_market,
+    ];
     Ok(KEYS.map(str::to_owned).into_iter().zip(values).collect())
+}
+
+fn configured_text(network: &Network, key: &str) -> Option<String> {
+    network.config.get(key).and_then(Value::as_str).map(str::to_owned)
 }
 
 /// Returns the prefix of the first Bech32 address that the job printed.
@@ -55,30 +66,28 @@ fn printed_prefix(job: &JobOutput) -> Option<String> {
 /// Returns a gas price that every node accepts at any step, and that satisfies the `feemarket` module if there is one.
 /// Also returns whether there is.
 fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> (String, bool) {
-    let (network, mut prices) = (&plan.network, GasPrices::default());
+    let network = &plan.network;
+    let mut prices = GasPrices::default();
     let configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
     let configs = configs.chain(plan.upgrades().map(|(_, upgrade)| &upgrade.settings.config));
-    for accepted in configs.filter_map(|config| GasPrices::parse(config.get(MINIMUM_GAS_PRICES)?.as_str()?)) {
-        prices.raise_to(&accepted, 1, denom);
+    for config in configs {
+        if let Some(Value::String(text)) = config.get(MINIMUM_GAS_PRICES)
+            && let Some(accepted) = GasPrices::parse(text)
+        {
+            prices.raise_to(&accepted, 1, denom);
+        }
     }
 
     let mut defaults = defaults.clone();
     genesis::rename_denom(&mut defaults["app_state"], denom);
     let file = trialnet_chain::genesis::scenario_file(network);
-    let market = |field: &str| {
-        let at = format!("app_state.feemarket.{field}");
-        let value = network.config.get(&format!("{GENESIS}{at}"));
-        let value = value
-            .or_else(|| path::get(&file, &at))
-            .or_else(|| path::get(&defaults, &at));
-        value
-            .map(|value| value.to_string().replace('"', ""))
-            .unwrap_or_default()
-    };
-    let has_market = market("params.enabled") == "true";
+    let documents = [&file, &defaults];
+    let has_market = read_market_field(network, &documents, "params.enabled") == "true";
     if has_market {
+        let fee_denom = read_market_field(network, &documents, "params.fee_denom");
         for field in ["params.min_base_gas_price", "state.base_gas_price"] {
-            let base = GasPrices::parse(&format!("{}{}", market(field), market("params.fee_denom")));
+            let amount = read_market_field(network, &documents, field);
+            let base = GasPrices::parse(&format!("{amount}{fee_denom}"));
             // The base price rises while blocks are full.
             prices.raise_to(&base.unwrap_or_default(), 2, denom);
         }
@@ -89,11 +98,23 @@ fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> (String, bo
     (prices.to_string(), has_market)
 }
 
+/// Returns a field of the `feemarket` module as text: from the network's `config`, or else from the first of the
+/// genesis `documents` that has it. The text is empty if none has.
+fn read_market_field(network: &Network, documents: &[&Value], field: &str) -> String {
+    let at = format!("app_state.feemarket.{field}");
+    let configured = network.config.get(&format!("{GENESIS}{at}"));
+    let value = configured.or_else(|| documents.iter().find_map(|document| path::get(document, &at)));
+    value.map_or_default(|value| value.to_string().replace('"', ""))
+}
+
 /// Returns an error if a step proposes an upgrade, but no node can report the proposal's result and ID.
 fn check_tx_index(plan: &Plan) -> Result<(), PathError> {
     const KEY: &str = "tx_index.indexer";
     let network = &plan.network;
-    let mut indexers = (network.nodes.iter()).map(|node| node.config.get(KEY).or(network.config.get(KEY)));
+    let mut indexers = network
+        .nodes
+        .iter()
+        .map(|node| node.config.get(KEY).or(network.config.get(KEY)));
     if plan.proposals().next().is_some() && indexers.all(|indexer| indexer.is_some_and(|name| *name == "null")) {
         let reason = "an upgrade `plan` needs the transaction index of at least one node; set it to \"kv\"";
         return Err(PathError::invalid(KEY, reason));
@@ -158,7 +179,8 @@ fn is_unknown(known: &Value, key: &str) -> bool {
 
 /// Suggests a key of `known` that resembles `key`, or that has the same name in another table.
 fn suggest_key(known: &Value, key: &str) -> Option<String> {
-    let (mut keys, mut pending) = (Vec::new(), vec![(String::new(), known)]);
+    let mut keys = Vec::new();
+    let mut pending = vec![(String::new(), known)];
     while let Some((at, value)) = pending.pop() {
         match value.as_object() {
             Some(table) => pending.extend(table.iter().map(|(name, inner)| (format!("{at}.{name}"), inner))),
@@ -167,8 +189,10 @@ fn suggest_key(known: &Value, key: &str) -> Option<String> {
     }
     keys.sort_by_key(|known| strsim::damerau_levenshtein(known, key));
     let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-    let suggest = |key| ConfigProblem::of_key(String::new()).with_suggestion(key, &keys).help;
-    suggest(key.rsplit('.').next()?).or_else(|| suggest(key))
+    let name = key.rsplit('.').next()?;
+    [name, key]
+        .into_iter()
+        .find_map(|text| ConfigProblem::of_key(String::new()).with_suggestion(text, &keys).help)
 }
 
 #[cfg(test)]

@@ -32,7 +32,9 @@ impl GasPrices {
         for price in text.split([',', ';']).map(str::trim) {
             let (amount, denom) = price.split_at(price.find(|char: char| char.is_ascii_alphabetic())?);
             let (whole, fraction) = amount.split_once('.').unwrap_or((amount, ""));
-            (!amount.is_empty() && fraction.len() <= 18 && is_denom(denom)).then_some(())?;
+            if amount.is_empty() || fraction.len() > 18 || !is_denom(denom) {
+                return None;
+            }
             prices.insert(denom.to_owned(), format!("{whole}{fraction:0<18}").parse().ok()?);
         }
         prices.retain(|_, price| *price > 0);
@@ -50,8 +52,10 @@ impl GasPrices {
 
     /// Returns the fee for a gas limit, by denomination.
     pub(super) fn fee(&self, gas: u64) -> impl Iterator<Item = (String, u128)> {
-        let amount = move |price: &u128| price.saturating_mul(gas.into()).div_ceil(ONE);
-        let fee = self.0.iter().map(move |(denom, price)| (denom.clone(), amount(price)));
+        let fee = self.0.iter().map(move |(denom, price)| {
+            let amount = price.saturating_mul(gas.into()).div_ceil(ONE);
+            (denom.clone(), amount)
+        });
         fee.filter(|(_, amount)| *amount > 0)
     }
 }
@@ -72,11 +76,8 @@ pub(super) async fn with_market_price<'a>(plan: &'a Plan, rpc: &Rpc) -> Result<C
     let mut prices = GasPrices::of(plan);
     for proto::Coin { denom, amount } in current {
         if let Some(own) = prices.0.get_mut(&denom) {
-            *own = amount
-                .parse::<u128>()
-                .map_err(RpcError::invalid_response)?
-                .saturating_mul(MARGIN)
-                .max(*own);
+            let price: u128 = amount.parse().map_err(RpcError::invalid_response)?;
+            *own = price.saturating_mul(MARGIN).max(*own);
         }
     }
     let mut plan = plan.clone();
@@ -98,8 +99,11 @@ impl fmt::Display for GasPrices {
 
 /// Returns whether the SDK accepts `text` as the name of a token.
 pub(super) fn is_denom(text: &str) -> bool {
-    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "/:._-".contains(char);
-    (3..=128).contains(&text.len()) && text.as_bytes()[0].is_ascii_alphabetic() && text.chars().all(is_allowed)
+    (3..=128).contains(&text.len())
+        && text.as_bytes()[0].is_ascii_alphabetic()
+        && text
+            .chars()
+            .all(|char| char.is_ascii_alphanumeric() || "/:._-".contains(char))
 }
 
 #[cfg(test)]

@@ -55,8 +55,12 @@ impl InputGenerator for CosmosSdk {
         let defaults: toml::Table = file.and_then(|bytes| toml::from_slice(bytes).ok()).unwrap_or_default();
         let mut flags = vec![(format!("{APP}trace"), false)];
         list_flags(APP, &defaults, &mut flags);
-        flags.retain(|_| rng.one_in(3));
-        let mut settings: BTreeMap<_, _> = flags.into_iter().map(|(key, value)| (key, (!value).into())).collect();
+        let mut settings = BTreeMap::new();
+        for (key, default) in flags {
+            if rng.one_in(3) {
+                settings.insert(key, Value::Bool(!default));
+            }
+        }
         // SDK 0.45 has another key, which must fit the snapshot interval.
         if rng.one_in(2) && !defaults.contains_key("pruning-keep-every") {
             settings.extend(PRUNING.map(|(key, value)| (format!("{APP}{key}"), value.into())));

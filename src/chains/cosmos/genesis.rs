@@ -49,12 +49,17 @@ pub(super) fn document(plan: &Plan, job: &JobOutput) -> Result<Value, ChainError
     let mut state = imported_state(plan).unwrap_or(state);
     add_accounts_and_validators(plan, &mut state)?;
     let (document, errors) = assemble(plan, state, placeholder);
-    errors.first().map_or(Ok(document), |error| Err(error.clone().into()))
+    match errors.into_iter().next() {
+        Some(error) => Err(error.into()),
+        None => Ok(document),
+    }
 }
 
 /// Returns the `app_state` of the scenario's genesis file, whose validators are unbonded; `None` without such a file.
 fn imported_state(plan: &Plan) -> Option<Value> {
-    (genesis::scenario_file(&plan.network).get_mut("app_state")).map(Value::take)
+    genesis::scenario_file(&plan.network)
+        .get_mut("app_state")
+        .map(Value::take)
 }
 
 /// Parses an amount such as `5atom,10stake`. Returns the coins in the order of their denominations, as the SDK
@@ -63,9 +68,11 @@ pub(super) fn parse_coins(text: &str) -> Option<Value> {
     let mut coins = BTreeMap::new();
     for coin in text.split(',').map(str::trim) {
         let (amount, denom) = coin.split_at(coin.find(|char: char| char.is_ascii_alphabetic())?);
-        let amount = amount.parse::<u128>().ok().filter(|amount| *amount > 0)?;
-        let coin = json!({ "denom": denom, "amount": amount.to_string() });
-        (is_denom(denom) && coins.insert(denom, coin).is_none()).then_some(())?;
+        let amount: u128 = amount.parse().ok()?;
+        if amount == 0 || !is_denom(denom) || coins.contains_key(denom) {
+            return None;
+        }
+        coins.insert(denom, json!({ "denom": denom, "amount": amount.to_string() }));
     }
     Some(coins.into_values().collect())
 }
@@ -123,11 +130,11 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
     errors.extend(genesis::apply(&mut document, &optional, &config, &|path| {
         genesis::is_in_app_state(path) || may_add_key(plan, &format!("{}{path}", genesis::PREFIX))
     }));
-    for error in errors
-        .iter_mut()
-        .filter(|error| !plan.network.config.contains_key(&error.key))
-    {
-        error.key = error.key.replacen(OLD_LAYOUT, NEW_LAYOUT, 1);
+    for error in &mut errors {
+        // Name the key in the layout in which the scenario wrote it.
+        if !plan.network.config.contains_key(&error.key) {
+            error.key = error.key.replacen(OLD_LAYOUT, NEW_LAYOUT, 1);
+        }
     }
     errors.retain(|error| !(placeholder && error.missing));
     (document, errors)
@@ -156,7 +163,8 @@ pub(super) fn bond_denom(state: &Value) -> &str {
 
 /// Replaces the staking token with `denom` in every module of the default `state`.
 pub(super) fn rename_denom(state: &mut Value, denom: &str) {
-    let (old, mut pending) = (bond_denom(state).to_owned(), vec![state]);
+    let old = bond_denom(state).to_owned();
+    let mut pending = vec![state];
     while let Some(value) = pending.pop() {
         match value {
             Value::Object(table) => pending.extend(table.values_mut()),
@@ -170,16 +178,18 @@ pub(super) fn rename_denom(state: &mut Value, denom: &str) {
 /// Shortens each duration in the default `state`, such as the unbonding time, to [`VOTING_PERIOD`], so that the work
 /// that generated messages schedule happens during the run.
 fn shorten_durations(state: &mut Value) {
-    let is_long = |text: &str| {
-        let seconds = text.strip_suffix('s').and_then(|seconds| seconds.parse().ok());
-        seconds.is_some_and(|seconds| Ms::secs(seconds) > VOTING_PERIOD)
-    };
     match state {
         Value::Object(table) => table.values_mut().for_each(shorten_durations),
         Value::Array(list) => list.iter_mut().for_each(shorten_durations),
-        Value::String(text) if is_long(text) => *text = VOTING_PERIOD.to_string(),
+        Value::String(text) if exceeds_voting_period(text) => *text = VOTING_PERIOD.to_string(),
         _ => {}
     }
+}
+
+/// Returns whether `text` is a duration in seconds, such as `1814400s`, that is longer than [`VOTING_PERIOD`].
+fn exceeds_voting_period(text: &str) -> bool {
+    let seconds = text.strip_suffix('s').and_then(|seconds| seconds.parse().ok());
+    seconds.is_some_and(|seconds| Ms::secs(seconds) > VOTING_PERIOD)
 }
 
 /// Returns the plan's configuration keys with those of the genesis in the layout that trialnet writes and every SDK
@@ -187,7 +197,8 @@ fn shorten_durations(state: &mut Value) {
 fn normalize_keys(plan: &Plan, errors: &mut Vec<PathError>) -> BTreeMap<String, Value> {
     let mut config = BTreeMap::new();
     for (key, value) in &plan.network.config {
-        if (config.insert(key.replacen(NEW_LAYOUT, OLD_LAYOUT, 1), value.clone())).is_some() {
+        let replaced = config.insert(key.replacen(NEW_LAYOUT, OLD_LAYOUT, 1), value.clone());
+        if replaced.is_some() {
             errors.push(PathError::invalid(key, "`consensus.params` sets the same field"));
         } else if key == BOND_DENOM && value != denom(plan) {
             errors.push(PathError::invalid(
@@ -201,10 +212,6 @@ fn normalize_keys(plan: &Plan, errors: &mut Vec<PathError>) -> BTreeMap<String, 
 
 /// Adds the plan's accounts, balances and validators to `state`, the `app_state` of the genesis.
 fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), ChainError> {
-    let stake = |name: &String| {
-        let validator = genesis_validators(plan).find(|node| operator(&node.name) == *name);
-        validator.map_or(0, |node| u128::from(node.power))
-    };
     // Undelegated tokens do not unbond in time to be staked again, and a key may move away from its operator's node.
     let planned = plan.power_changes().filter(|(step, ..)| !plan.is_sent(step.index));
     let later: u128 = planned.map(|(.., power)| u128::from(power)).sum();
@@ -220,7 +227,8 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
             "account_number": number.to_string(),
             "sequence": "0",
         }));
-        let coins = declared_coins(plan, name).unwrap_or_else(|| initial_coins(plan, stake(name) + later));
+        let coins =
+            declared_coins(plan, name).unwrap_or_else(|| initial_coins(plan, genesis_power(plan, name) + later));
         balances.push(json!({ "address": address, "coins": coins }));
     }
     let chain = chain_id(plan);
@@ -238,30 +246,34 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
         candidate.genesis_tx(&account(plan, &name), number, &chain)
     });
     for (pointer, own) in [("/auth/accounts", &mut known), ("/bank/balances", &mut balances)] {
-        own.extend(
-            state
-                .pointer(pointer)
-                .and_then(Value::as_array)
-                .into_iter()
-                .flatten()
-                .cloned(),
-        );
+        if let Some(Value::Array(existing)) = state.pointer(pointer) {
+            own.extend_from_slice(existing);
+        }
     }
     for (module, key, value) in [
         ("auth", "accounts", Value::from(known)),
         ("bank", "balances", balances.into()),
         ("genutil", "gen_txs", gen_txs.collect()),
     ] {
-        let of_module = state.get_mut(module).and_then(Value::as_object_mut);
-        let reason = format!("the chain has no module `{module}`, which is required for accounts and validators");
-        of_module.ok_or_else(|| error(&reason))?.insert(key.to_owned(), value);
+        let Some(Value::Object(of_module)) = state.get_mut(module) else {
+            let reason = format!("the chain has no module `{module}`, which is required for accounts and validators");
+            return Err(error(&reason));
+        };
+        of_module.insert(key.to_owned(), value);
     }
     Ok(())
 }
 
+/// Returns the voting power that the account derived from `name` stakes in the genesis.
+fn genesis_power(plan: &Plan, name: &str) -> u128 {
+    let validator = genesis_validators(plan).find(|node| operator(&node.name) == name);
+    validator.map_or(0, |node| u128::from(node.power))
+}
+
 /// Returns the balance that the scenario's `accounts` give to the account derived from `name`, if any.
 pub(super) fn declared_coins(plan: &Plan, name: &str) -> Option<Value> {
-    let (_, balance) = (plan.network.overrides.accounts.iter()).find(|(own, _)| key_name(own) == name)?;
+    let declared = &plan.network.overrides.accounts;
+    let (_, balance) = declared.iter().find(|(own, _)| key_name(own) == name)?;
     parse_coins(balance)
 }
 
@@ -271,16 +283,18 @@ pub(super) fn initial_coins(plan: &Plan, power: u128) -> Value {
     let fees = prices.fee(GAS).map(|(denom, fee)| (denom, fee * FUNDED_TXS));
     let mut coins: BTreeMap<_, _> = fees.into_iter().collect();
     *coins.entry(denom(plan).to_owned()).or_default() += BALANCE + power * TOKENS_PER_POWER;
-    let coin = |(denom, amount): (String, u128)| json!({ "denom": denom, "amount": amount.to_string() });
-    coins.into_iter().map(coin).collect()
+    coins
+        .into_iter()
+        .map(|(denom, amount)| json!({ "denom": denom, "amount": amount.to_string() }))
+        .collect()
 }
 
 /// Returns the genesis paths and values that replace SDK defaults which are unsuitable for a short test.
 fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
     let validators = plan.network.nodes.len().max(100);
-    let zero = || json!("0.000000000000000000");
-    let deposit = || json!([{ "denom": denom(plan), "amount": "1" }]);
-    let period = || json!(VOTING_PERIOD.to_string());
+    let zero = "0.000000000000000000";
+    let deposit = json!([{ "denom": denom(plan), "amount": "1" }]);
+    let period = VOTING_PERIOD.to_string();
     vec![
         ("app_state.staking.params.max_validators", validators.into()),
         // Allow practically unlimited undelegations.
@@ -289,21 +303,21 @@ fn test_network_overrides(plan: &Plan) -> Vec<(&'static str, Value)> {
         // its full power at once.
         (SIGNED_WINDOW, "100000".into()),
         ("app_state.slashing.params.downtime_jail_duration", "1s".into()),
-        ("app_state.slashing.params.slash_fraction_downtime", zero()),
+        ("app_state.slashing.params.slash_fraction_downtime", zero.into()),
         // Without inflation the supply is constant, so it can be compared with the sum of balances.
-        ("app_state.mint.minter.inflation", zero()),
-        ("app_state.mint.params.inflation_rate_change", zero()),
-        ("app_state.mint.params.inflation_max", zero()),
-        ("app_state.mint.params.inflation_min", zero()),
+        ("app_state.mint.minter.inflation", zero.into()),
+        ("app_state.mint.params.inflation_rate_change", zero.into()),
+        ("app_state.mint.params.inflation_max", zero.into()),
+        ("app_state.mint.params.inflation_min", zero.into()),
         // Proposals must be decided within a run.
-        ("app_state.gov.voting_params.voting_period", period()),
-        ("app_state.gov.deposit_params.min_deposit", deposit()),
-        ("app_state.gov.params.voting_period", period()),
+        ("app_state.gov.voting_params.voting_period", period.as_str().into()),
+        ("app_state.gov.deposit_params.min_deposit", deposit.clone()),
+        ("app_state.gov.params.voting_period", period.into()),
         (
             "app_state.gov.params.expedited_voting_period",
             EXPEDITED_VOTING_PERIOD.to_string().into(),
         ),
-        ("app_state.gov.params.min_deposit", deposit()),
+        ("app_state.gov.params.min_deposit", deposit),
         // Load transactions are padded to their size with the memo.
         ("app_state.auth.params.max_memo_characters", "70000".into()),
     ]

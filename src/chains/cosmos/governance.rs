@@ -26,16 +26,13 @@ pub(super) struct Gov;
 
 impl Governance for Gov {
     fn voting_period(&self, network: &Network, expedited: bool) -> Ms {
-        let given = |path: &str| {
-            let value = network.config.get(&format!("{GENESIS}app_state.gov.{path}"))?;
-            trialnet_model::duration::parse(value.as_str()?).ok().map(Ms::from)
-        };
         if expedited {
-            return given("params.expedited_voting_period").unwrap_or(EXPEDITED_VOTING_PERIOD);
+            return configured_period(network, "params.expedited_voting_period").unwrap_or(EXPEDITED_VOTING_PERIOD);
         }
         // `params` replaced `voting_params` in SDK 0.47.
-        let period = given("params.voting_period").or_else(|| given("voting_params.voting_period"));
-        period.unwrap_or(VOTING_PERIOD)
+        configured_period(network, "params.voting_period")
+            .or_else(|| configured_period(network, "voting_params.voting_period"))
+            .unwrap_or(VOTING_PERIOD)
     }
 
     /// Submits the proposal with the chain's minimum deposit, from an account that only the step `step` uses.
@@ -67,9 +64,10 @@ impl Governance for Gov {
             for name in voters(plan, step) {
                 let account = account(plan, &name);
                 let message = build_vote(version, &account, id);
-                let build = |sequence| sign(plan, &name, &account, sequence, &message, "");
                 // Genesis validators have used sequence 0 for their genesis transaction.
-                hashes.push(send_with_sequence(rpc, 1, build).await?);
+                let hash =
+                    send_with_sequence(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
+                hashes.push(hash);
             }
             Ok(hashes)
         })
@@ -83,12 +81,22 @@ impl Governance for Gov {
     }
 }
 
+/// Returns the duration that the scenario sets at `path` in the genesis of the `gov` module.
+fn configured_period(network: &Network, path: &str) -> Option<Ms> {
+    let value = network.config.get(&format!("{GENESIS}app_state.gov.{path}"))?;
+    trialnet_model::duration::parse(value.as_str()?).ok().map(Ms::from)
+}
+
 /// Sends a query to the `gov` module: as v1, or as v1beta1 if the node does not have that.
 async fn query(rpc: &Rpc, method: &str, request: &impl Message) -> Result<Vec<u8>, RpcError> {
-    let (client, request) = (CometClient::new(rpc.connection()), request.encode_to_vec());
-    let path = |version| format!("/cosmos.gov.{version}.Query/{method}");
-    match client.query(&path(V1), &request, None).await {
-        Err(error) if super::query::is_unknown_method(&error) => client.query(&path(V1BETA1), &request, None).await,
+    let client = CometClient::new(rpc.connection());
+    let request = request.encode_to_vec();
+    let path = format!("/cosmos.gov.{V1}.Query/{method}");
+    match client.query(&path, &request, None).await {
+        Err(error) if super::query::is_unknown_method(&error) => {
+            let path = format!("/cosmos.gov.{V1BETA1}.Query/{method}");
+            client.query(&path, &request, None).await
+        }
         response => response,
     }
 }
@@ -133,7 +141,8 @@ fn build_submission(
     proposer: &Account,
     proposal: &Proposal,
 ) -> Result<Any, RpcError> {
-    let (title, summary) = (proposal.plan.clone(), "proposed by trialnet".to_owned());
+    let title = proposal.plan.clone();
+    let summary = "proposed by trialnet".to_owned();
     let plan = proto::Plan {
         name: proposal.plan.clone(),
         height: proposal.height,
@@ -150,7 +159,8 @@ fn build_submission(
         submit.content = any("/cosmos.upgrade.v1beta1.MsgSoftwareUpgrade", &upgrade);
         // SDK 0.46 rejects these fields, and later versions require them.
         if params.is_some() {
-            (submit.title, submit.summary) = (title, summary);
+            submit.title = title;
+            submit.summary = summary;
         }
     } else {
         let description = summary;
@@ -207,8 +217,8 @@ fn parse_status(response: &[u8]) -> Result<ProposalStatus, RpcError> {
 }
 
 fn decode<T: Message + Default>(response: &[u8]) -> Result<T, RpcError> {
-    let invalid = |error| RpcError::invalid_response(format!("the gov module sent an invalid response: {error}"));
-    T::decode(response).map_err(invalid)
+    T::decode(response)
+        .map_err(|error| RpcError::invalid_response(format!("the gov module sent an invalid response: {error}")))
 }
 
 #[cfg(test)]

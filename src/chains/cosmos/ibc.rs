@@ -154,6 +154,7 @@ async fn find_channels(route: Route<'_>) -> Result<Vec<Channel>, RpcError> {
             found.push(channel);
         }
     }
+    // The length comes first, so that `channel-10` follows `channel-9`.
     found.sort_by_key(|channel| (channel.id.len(), channel.id.clone()));
     Ok(found)
 }
@@ -199,13 +200,14 @@ async fn read_tokens(route: Route<'_>, channel: &Channel) -> Result<Vec<Escrowed
         &proto::QueryByAddress { address },
     )
     .await?;
-    let sent = route
-        .source
-        .transfers()
-        .filter(|(_, transfer)| !transfer.denom.starts_with(&format!("{}/", transfer.network)));
-    let mut balances: BTreeMap<_, _> = sent
-        .map(|(_, transfer)| (transfer.denom.clone(), "0".to_owned()))
-        .collect();
+    let mut balances = BTreeMap::new();
+    for (_, transfer) in route.source.transfers() {
+        // A voucher that returns to its origin is not escrowed.
+        let is_returning = transfer.denom.starts_with(&format!("{}/", transfer.network));
+        if !is_returning {
+            balances.insert(transfer.denom.clone(), "0".to_owned());
+        }
+    }
     balances.extend(coins.into_iter().map(|coin| (coin.denom, coin.amount)));
     let mut tokens = Vec::new();
     for (denom, escrowed) in balances {

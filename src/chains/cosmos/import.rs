@@ -22,8 +22,10 @@ const SORT_LAST: u64 = 1 << 62;
 
 /// Reads the genesis file at `path` into `network`, and unbonds the file's validators.
 pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
-    let (number_key, pools) = (Finder::new("\"account_number\""), POOLS.map(Finder::new));
-    let (mut accounts, mut next_number) = (0_u64, 0_u64);
+    let number_key = Finder::new("\"account_number\"");
+    let pools = POOLS.map(Finder::new);
+    let mut accounts = 0_u64;
+    let mut next_number = 0_u64;
     let mut file = genesis::load(path, network, &mut |list, text| match list {
         "app_state.auth.accounts" => {
             let number = number_key.find(text).and_then(|at| parse_first_number(&text[at..]));
@@ -117,21 +119,25 @@ fn merge_pools(state: &mut Value) -> Option<()> {
     let Some(balances) = state.pointer_mut("/bank/balances").and_then(Value::as_array_mut) else {
         return Some(());
     };
-    let is_pool = |balance: &mut Value| {
-        let address = balance["address"].as_str().unwrap_or_default();
-        POOLS.iter().any(|pool| address.contains(pool))
-    };
-    let (mut total, mut address) = (0_u128, None);
-    for pool in balances.extract_if(.., is_pool) {
+    let mut total = 0_u128;
+    let mut address = None;
+    for pool in balances.extract_if(.., |balance| is_pool(balance)) {
         address = Some(module_address(pool["address"].as_str()?, "not_bonded_tokens_pool"));
         for coin in pool["coins"].as_array()? {
             total = total.checked_add(coin["amount"].as_str()?.parse().ok()?)?;
         }
     }
-    if let Some(address) = address.filter(|_| total > 0) {
+    if total > 0
+        && let Some(address) = address
+    {
         balances.push(json!({ "address": address, "coins": [{ "denom": denom, "amount": total.to_string() }] }));
     }
     Some(())
+}
+
+fn is_pool(balance: &Value) -> bool {
+    let address = balance["address"].as_str().unwrap_or_default();
+    POOLS.iter().any(|pool| address.contains(pool))
 }
 
 #[cfg(test)]

@@ -37,35 +37,51 @@ impl Messages for CosmosSdk {
 
     fn sign<'a>(&'a self, plan: &'a Plan, from: &'a str, printed: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Vec<u8>> {
         Box::pin(async move {
-            let unsigned = printed.lines().rev().find_map(|line| {
-                let unsigned = proto::TxRaw::decode(&*BASE64.decode(line).ok()?).ok();
-                unsigned.filter(|unsigned| !unsigned.body.is_empty())
-            });
+            let unsigned = printed.lines().rev().find_map(parse_printed_tx);
             let unsigned = unsigned.ok_or_else(|| RpcError::invalid_response("`tx encode` printed no transaction"))?;
             sign_with_estimate(plan, from, &unsigned.body, rpc).await
         })
     }
 }
 
+/// Parses a line that `tx encode` has printed; `None` unless it is a transaction with a body.
+fn parse_printed_tx(line: &str) -> Option<proto::TxRaw> {
+    let bytes = BASE64.decode(line).ok()?;
+    let tx = proto::TxRaw::decode(&*bytes).ok()?;
+    if tx.body.is_empty() {
+        return None;
+    }
+    Some(tx)
+}
+
 /// Signs an encoded `TxBody` as the scenario's account `from`, with the sequence and the gas that a simulation shows.
 pub(super) async fn sign_with_estimate(plan: &Plan, from: &str, body: &[u8], rpc: &Rpc) -> Result<Vec<u8>, RpcError> {
     let plan = &*super::fee::with_market_price(plan, rpc).await?;
-    let (name, client) = (key_name(from), CometClient::new(rpc.connection()));
+    let name = key_name(from);
+    let client = CometClient::new(rpc.connection());
     let signer = account(plan, &name);
-    let build = |sequence, gas| sign_body(plan, &name, &signer, sequence, body.to_vec(), gas);
 
     // Unlike a query of the account, a simulation also counts the transactions in the node's mempool.
-    let mut used = client.simulate(&build(0, 0)).await;
+    let probe = sign_body(plan, &name, &signer, 0, body.to_vec(), 0);
+    let mut used = client.simulate(&probe).await;
     let sequence = used.as_ref().err().and_then(expected_sequence);
     if let Some(sequence) = sequence {
-        used = client.simulate(&build(sequence, 0)).await;
+        let probe = sign_body(plan, &name, &signer, sequence, body.to_vec(), 0);
+        used = client.simulate(&probe).await;
     }
     let gas = match used {
         Ok(used) => (used.saturating_mul(3) / 2).saturating_add(FEE_GAS),
         Err(RpcError::Refused { .. }) => FALLBACK_GAS,
         Err(error) => return Err(error),
     };
-    Ok(build(sequence.unwrap_or(0), gas))
+    Ok(sign_body(
+        plan,
+        &name,
+        &signer,
+        sequence.unwrap_or(0),
+        body.to_vec(),
+        gas,
+    ))
 }
 
 #[cfg(test)]

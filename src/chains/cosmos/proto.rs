@@ -200,3 +200,10 @@ pub(super) fn any(type_url: &str, message: &impl prost::Message) -> Any {
         value: message.encode_to_vec(),
     }
 }
+
+impl FieldOptions {
+    /// Returns whether the options give the field a type whose name ends with `suffix`.
+    pub(super) fn has_type(&self, suffix: &str) -> bool {
+        self.scalar.ends_with(suffix) || self.custom_type.ends_with(suffix)
+    }
+}

@@ -27,8 +27,8 @@ pub(super) async fn tombstone(rpc: &Rpc, operator: &str, denom: &str) -> Result<
     let whole_shares = shares
         .get(..shares.len().saturating_sub(DEC_PLACES))
         .unwrap_or_default();
-    let amount = |text: &str| text.parse::<u128>().map_err(RpcError::invalid_response);
-    let (staked, left) = (amount(whole_shares)?, amount(&tokens)?);
+    let staked: u128 = whole_shares.parse().map_err(RpcError::invalid_response)?;
+    let left: u128 = tokens.parse().map_err(RpcError::invalid_response)?;
     Ok(Some(format!("{} of {staked} {denom}", staked.saturating_sub(left))))
 }
 

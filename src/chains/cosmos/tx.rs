@@ -90,7 +90,8 @@ pub(super) struct SignerData<'a> {
 
 /// Encodes the `TxBody` of a transaction with one message.
 pub(super) fn body(message: &Any, memo: &str) -> Vec<u8> {
-    let (messages, memo) = (vec![message.clone()], memo.to_owned());
+    let messages = vec![message.clone()];
+    let memo = memo.to_owned();
     proto::TxBody { messages, memo }.encode_to_vec()
 }
 
@@ -101,7 +102,8 @@ pub(super) fn build_unsigned_tx(
     account: &Account,
     signer_data: &SignerData<'_>,
 ) -> proto::TxRaw {
-    let (key, single) = (account.key.compressed_point(), proto::Single { mode: DIRECT });
+    let key = account.key.compressed_point();
+    let single = proto::Single { mode: DIRECT };
     let auth_info = proto::AuthInfo {
         signer_infos: vec![proto::SignerInfo {
             public_key: any("/cosmos.crypto.secp256k1.PubKey", &proto::PubKey { key }),
@@ -180,7 +182,8 @@ impl Candidate<'_> {
         // Decimals are encoded as integer multiples of 10^-18.
         let [rate, max_rate, max_change] =
             Self::RATES.map(|rate| rate.replace('.', "").trim_start_matches('0').to_owned());
-        let (moniker, key) = (self.moniker.to_owned(), BASE64.decode(self.key).unwrap_or_default());
+        let moniker = self.moniker.to_owned();
+        let key = BASE64.decode(self.key).unwrap_or_default();
         let create = proto::MsgCreateValidator {
             description: proto::Description { moniker },
             commission: proto::CommissionRates {

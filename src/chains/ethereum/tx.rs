@@ -51,7 +51,9 @@ impl Transaction<'_> {
         if self.is_legacy {
             return self.sign_legacy(key, GAS_PRICE, gas, value);
         }
-        let (max_fee, to, access_list) = (MAX_TOTAL_FEE / gas, self.recipient(), Vec::<u64>::new());
+        let max_fee = MAX_TOTAL_FEE / gas;
+        let to = self.recipient();
+        let access_list = Vec::<u64>::new();
         let fields: &[&dyn Encodable] = &[
             &self.chain_id,
             &self.nonce,
@@ -63,9 +65,8 @@ impl Transaction<'_> {
             &self.data,
             &access_list,
         ];
-        let typed = |list| [vec![DYNAMIC_FEE_TYPE], list].concat();
-        let (r, s, odd) = key.sign(&keccak(&typed(encode_list(fields, &[]))));
-        typed(encode_list(fields, &[&odd, &strip_zeros(&r), &strip_zeros(&s)]))
+        let (r, s, odd) = key.sign(&keccak(&encode_typed(fields, &[])));
+        encode_typed(fields, &[&odd, &strip_zeros(&r), &strip_zeros(&s)])
     }
 
     fn sign_legacy(&self, key: &Key, price: u64, gas: u64, value: u64) -> Vec<u8> {
@@ -84,6 +85,11 @@ impl Transaction<'_> {
 /// Encodes `fields` and then `suffix` as one RLP list.
 fn encode_list(fields: &[&dyn Encodable], suffix: &[&dyn Encodable]) -> Vec<u8> {
     alloy_rlp::encode([fields, suffix].concat())
+}
+
+/// Encodes a transaction with dynamic fees: its type, and then the list of [`encode_list`].
+fn encode_typed(fields: &[&dyn Encodable], suffix: &[&dyn Encodable]) -> Vec<u8> {
+    [vec![DYNAMIC_FEE_TYPE], encode_list(fields, suffix)].concat()
 }
 
 /// Removes the leading zeros of a big-endian number, as RLP requires.

@@ -41,40 +41,46 @@ pub(super) fn keys(network: &Config, own: &Config) -> Vec<(String, toml::Value)>
 /// Checks a node's hard fork heights: those of the `network`, overridden by the node's `own` keys. The forks must be in
 /// order, and the overrides must not change a fork at height 0 or 1.
 pub(super) fn check(network: &Config, own: &Config) -> Result<(), ConfigProblem> {
-    let problem = |message, help: String| ConfigProblem::of_value(message).with_help(help);
     let now = heights(network, own);
     for ((fork, first), (_, height)) in heights(network, &Config::new()).into_iter().zip(now) {
-        let is_early = |height: Option<i64>| height.is_some_and(|height| height < MIN_CHANGEABLE_HEIGHT);
         if first != height && (is_early(first) || is_early(height)) {
-            return Err(problem(
-                format!("the {fork} fork must be active from genesis on all nodes or on none, also after an upgrade"),
-                format!(
-                    "start without the fork by setting `\"{}\" = false` in `[network.config]`, and set a height of \
-                     {MIN_CHANGEABLE_HEIGHT} or more here",
-                    key(fork)
-                ),
-            ));
+            let message =
+                format!("the {fork} fork must be active from genesis on all nodes or on none, also after an upgrade");
+            let help = format!(
+                "start without the fork by setting `\"{}\" = false` in `[network.config]`, and set a height of \
+                 {MIN_CHANGEABLE_HEIGHT} or more here",
+                key(fork)
+            );
+            return Err(ConfigProblem::of_value(message).with_help(help));
         }
     }
     let [(earlier, from), (later, height)] = now;
     if height.is_some_and(|height| from.is_none_or(|from| from > height)) {
-        return Err(problem(
-            format!("{later} cannot activate before {earlier}"),
-            format!("set `{}` to the same height or a lower one", key(earlier)),
-        ));
+        let message = format!("{later} cannot activate before {earlier}");
+        let help = format!("set `{}` to the same height or a lower one", key(earlier));
+        return Err(ConfigProblem::of_value(message).with_help(help));
     }
     Ok(())
+}
+
+fn is_early(height: Option<i64>) -> bool {
+    height.is_some_and(|height| height < MIN_CHANGEABLE_HEIGHT)
 }
 
 /// Returns the name and height of each fork in [`SCHEDULED`]; `None` if it is disabled with `false`. A fork that
 /// neither the node (`own`) nor the `network` sets activates with the previous one.
 fn heights(network: &Config, own: &Config) -> [(&'static str, Option<i64>); 2] {
-    let mut height = Some(0);
-    SCHEDULED.map(|fork| {
-        let given = own.get(&key(fork)).or_else(|| network.get(&key(fork)));
-        height = given.map_or(height, Value::as_i64);
-        (fork, height)
-    })
+    let mut heights = SCHEDULED.map(|fork| (fork, None));
+    let mut previous = Some(0);
+    for (fork, height) in &mut heights {
+        let key = key(fork);
+        *height = match own.get(&key).or_else(|| network.get(&key)) {
+            Some(given) => given.as_i64(),
+            None => previous,
+        };
+        previous = *height;
+    }
+    heights
 }
 
 /// Returns whether a configuration key is the height of a fork that a scenario may set.
@@ -97,11 +103,11 @@ pub(super) fn describe_reported(config: &Value) -> String {
 }
 
 fn describe(height: impl Fn(&str) -> Option<i64>) -> String {
-    let one = |fork| match height(fork) {
+    let parts = SCHEDULED.map(|fork| match height(fork) {
         Some(height) => format!("{fork} at height {height}"),
         None => format!("no {fork}"),
-    };
-    SCHEDULED.map(one).join(", ")
+    });
+    parts.join(", ")
 }
 
 fn key(fork: &str) -> String {

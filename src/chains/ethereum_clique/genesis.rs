@@ -43,7 +43,9 @@ pub(super) fn config_key(path: &str) -> String {
         match (path.starts_with("alloc."), depth) {
             (true, 1) => format!("0x{digits}"),
             (true, 3) => format!("0x{digits:0>64}"),
-            _ => (segment.split_at_checked(1)).map_or_default(|(first, rest)| first.to_uppercase() + rest),
+            _ => segment
+                .split_at_checked(1)
+                .map_or_default(|(first, rest)| first.to_uppercase() + rest),
         }
     });
     format!("Eth.Genesis.{}", segments.collect::<Vec<_>>().join("."))
@@ -51,23 +53,37 @@ pub(super) fn config_key(path: &str) -> String {
 
 /// Validates a key that starts with [`ALLOC`]. Returns its value as geth's `config.toml` represents it.
 pub(super) fn check_alloc(key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
-    let bytes = |text: &str| hex::decode(text.trim_start_matches("0x")).ok();
-    let has_length = |text: &str, length| bytes(text).is_some_and(|bytes| bytes.len() == length);
-    let word =
-        |text: &str| Some(format!("0x{:0>64}", text.trim_start_matches("0x"))).filter(|word| has_length(word, 32));
     let parts: Vec<&str> = key[ALLOC.len()..].split('.').collect();
     let text = value.as_str().unwrap_or_default();
     let converted = match parts[1..] {
         _ if !has_length(parts[0], 20) => None,
-        ["Balance"] if text.starts_with("0x") => word(text).map(Into::into),
+        ["Balance"] if text.starts_with("0x") => pad_to_word(text).map(Into::into),
         ["Balance"] => quantity::<u128>(value).map(|wei| format!("{wei:#x}").into()),
         ["Nonce"] => quantity::<i64>(value).map(Into::into),
-        ["Code"] => value.as_str().and_then(bytes).map(Into::into),
-        ["Storage", slot] if has_length(slot, 32) => value.as_str().and_then(word).map(Into::into),
+        ["Code"] => value.as_str().and_then(decode_hex).map(Into::into),
+        ["Storage", slot] if has_length(slot, 32) => value.as_str().and_then(pad_to_word).map(Into::into),
         _ => None,
     };
     let help = "an address has a `balance` and a `nonce` (decimal or hex), and `code` and `storage.SLOT` (hex)";
     converted.ok_or_else(|| ConfigProblem::of_value(format!("`{key}` cannot be {value}")).with_help(help))
+}
+
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
+    hex::decode(text.trim_start_matches("0x")).ok()
+}
+
+/// Returns whether `text` is `length` bytes in hex.
+fn has_length(text: &str, length: usize) -> bool {
+    decode_hex(text).is_some_and(|bytes| bytes.len() == length)
+}
+
+/// Pads a hexadecimal number to 32 bytes; `None` if it is invalid or longer.
+fn pad_to_word(text: &str) -> Option<String> {
+    let word = format!("0x{:0>64}", text.trim_start_matches("0x"));
+    if !has_length(&word, 32) {
+        return None;
+    }
+    Some(word)
 }
 
 /// Parses a JSON number, or a decimal or hexadecimal string.
@@ -92,12 +108,12 @@ pub(super) fn import(file: &Value, network: &mut Network) -> Result<(), String> 
     flatten("alloc".into(), &file["alloc"], &mut fields);
     let forks = ["config.berlinBlock", "config.londonBlock"];
     for path in ["gasLimit", "config.clique.epoch"].into_iter().chain(forks) {
-        let number = trialnet_chain::genesis::path::get(file, path)
-            .and_then(quantity::<u64>)
-            .map(Value::from);
-        // A fork that a chain configuration omits never happens.
-        let disabled = (forks.contains(&path) && file["config"].is_object()).then_some(Value::Bool(false));
-        fields.extend(number.or(disabled).map(|value| (path.to_owned(), value)));
+        if let Some(number) = trialnet_chain::genesis::path::get(file, path).and_then(quantity::<u64>) {
+            fields.push((path.to_owned(), number.into()));
+        } else if forks.contains(&path) && file["config"].is_object() {
+            // A fork that a chain configuration omits never happens.
+            fields.push((path.to_owned(), Value::Bool(false)));
+        }
     }
     for (path, value) in fields {
         let key = config_key(&path);
@@ -110,7 +126,11 @@ pub(super) fn import(file: &Value, network: &mut Network) -> Result<(), String> 
 /// Appends the dotted path and the value of each leaf of `value`, which is at `path`.
 fn flatten(path: String, value: &Value, leaves: &mut Vec<(String, Value)>) {
     match value {
-        Value::Object(table) => (table.iter()).for_each(|(key, value)| flatten(format!("{path}.{key}"), value, leaves)),
+        Value::Object(table) => {
+            for (key, inner) in table {
+                flatten(format!("{path}.{key}"), inner, leaves);
+            }
+        }
         Value::Null => {}
         _ => leaves.push((path, value.clone())),
     }

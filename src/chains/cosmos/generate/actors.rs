@@ -85,22 +85,24 @@ pub(super) struct Symbols(Vec<(String, String)>);
 impl Symbols {
     /// Names the addresses of the `actors`, and those of the nodes' operators.
     pub(super) fn new(plan: &Plan, actors: &[Actor]) -> Self {
-        let mut symbols = Vec::new();
-        let mut add = |name: String, address: String, operator: String| {
-            symbols.extend([(format!("${name}.operator"), operator), (format!("${name}"), address)]);
-        };
+        let mut symbols = Self(Vec::new());
         for (index, actor) in actors.iter().enumerate() {
-            add(
-                format!("account-{index}"),
+            symbols.add(
+                &format!("account-{index}"),
                 actor.address.clone(),
                 actor.operator.clone(),
             );
         }
         for node in &plan.network.nodes {
             let account = account(plan, &operator(&node.name));
-            add(node.name.clone(), account.address(), account.operator());
+            symbols.add(&node.name, account.address(), account.operator());
         }
-        Self(symbols)
+        symbols
+    }
+
+    fn add(&mut self, name: &str, address: String, operator: String) {
+        self.0.push((format!("${name}.operator"), operator));
+        self.0.push((format!("${name}"), address));
     }
 
     /// Replaces the known addresses and the near times in `message` with their names.
@@ -110,7 +112,10 @@ impl Symbols {
                 return Some(name.clone());
             }
             let ahead = humantime::parse_rfc3339(text).ok()?.duration_since(now).ok()?;
-            (ahead < MAX_AHEAD).then(|| format!("{NOW}{}", ahead.as_secs() + 1))
+            if ahead >= MAX_AHEAD {
+                return None;
+            }
+            Some(format!("{NOW}{}", ahead.as_secs() + 1))
         })
     }
 

@@ -152,14 +152,14 @@ impl<'a> Builder<'a> {
                     self.set_signer(&inner, element, signer);
                     continue;
                 }
-                let find = |text: &str| {
-                    actors
-                        .iter()
-                        .position(|actor| actor.address == text || actor.operator == text)
-                };
-                let of_fact = self.fact.draw(self.rng, field.name(), 1, |text| find(text).is_some());
-                let named = element.as_str().and_then(find).or(of_fact.and_then(find));
-                let actor = &actors[*signer.get_or_insert(named.unwrap_or(self.actor))];
+                let of_fact = self
+                    .fact
+                    .draw(self.rng, field.name(), 1, |text| find_actor(actors, text).is_some());
+                let in_message = element.as_str().and_then(|text| find_actor(actors, text));
+                let in_fact = of_fact.and_then(|text| find_actor(actors, text));
+                // The first signer field decides for all others.
+                let index = *signer.get_or_insert(in_message.or(in_fact).unwrap_or(self.actor));
+                let actor = &actors[index];
                 *element = match self.content_of(&field) {
                     Content::ValidatorAddress => actor.operator.as_str().into(),
                     _ => actor.address.as_str().into(),
@@ -170,14 +170,11 @@ impl<'a> Builder<'a> {
 
     fn change_field(&mut self, descriptor: &MessageDescriptor, message: &mut Value, error: &str, depth: usize) {
         let fields: Vec<FieldDescriptor> = descriptor.fields().filter(|field| !field.is_map()).collect();
-        let weight = |field: &FieldDescriptor| {
-            if is_named(field, &message[field.name()], error) {
-                8
-            } else {
-                1
-            }
-        };
-        let weights: Vec<_> = fields.iter().map(weight).enumerate().collect();
+        let mut weights = Vec::new();
+        for (index, field) in fields.iter().enumerate() {
+            let is_suspect = is_named(field, &message[field.name()], error);
+            weights.push((index, if is_suspect { 8 } else { 1 }));
+        }
         let Some(field) = self.rng.weighted(&weights).map(|index| &fields[index]) else {
             return;
         };
@@ -193,22 +190,21 @@ impl<'a> Builder<'a> {
         }
         message[field.name()] = self.draw_field(field, depth);
         let is_omitted = self.rng.one_in(8);
-        if let Some(fields) = message.as_object_mut().filter(|_| is_omitted) {
+        if is_omitted && let Some(fields) = message.as_object_mut() {
             fields.remove(field.name());
         }
     }
 
     fn draw_message(&mut self, descriptor: &MessageDescriptor, depth: usize) -> Value {
         let mut message = serde_json::Map::new();
-        for field in descriptor
-            .fields()
-            .filter(|field| !field.is_map() && field.name() != "pagination")
-        {
-            let mut alternatives = field
+        for field in descriptor.fields() {
+            if field.is_map() || field.name() == "pagination" {
+                continue;
+            }
+            // Only one field of a `oneof` may be set.
+            let has_alternative = field
                 .containing_oneof()
-                .into_iter()
-                .flat_map(|oneof| oneof.fields().collect::<Vec<_>>());
-            let has_alternative = alternatives.any(|other| message.contains_key(other.name()));
+                .is_some_and(|oneof| oneof.fields().any(|other| message.contains_key(other.name())));
             let is_nested = matches!(field.kind(), Kind::Message(_));
             let is_omitted = if is_nested {
                 depth >= MAX_DEPTH || self.rng.one_in(8)
@@ -234,7 +230,9 @@ impl<'a> Builder<'a> {
         }
         if self.is_boundary && self.rng.one_in(2) {
             self.is_boundary = false;
-            return vec![self.draw_value(field, depth); self.pick(&[0, 2, 30])].into();
+            let element = self.draw_value(field, depth);
+            let length = self.pick(&[0, 2, 30]);
+            return vec![element; length].into();
         }
         let length = if self.rng.one_in(8) { 2 } else { 1 };
         (0..length).map(|_| self.draw_value(field, depth)).collect()
@@ -284,10 +282,9 @@ impl<'a> Builder<'a> {
             }
             "google.protobuf.Any" => {
                 let types = schema.implementations_of(field);
-                if let Some(valid) = self
-                    .rng
-                    .choose(valid_messages)
-                    .filter(|_| types.is_none() && !self.rng.one_in(4))
+                if let Some(valid) = self.rng.choose(valid_messages)
+                    && types.is_none()
+                    && !self.rng.one_in(4)
                 {
                     // The inner message may have to come from another signer, such as an account of a module.
                     let mut message = valid.clone();
@@ -305,8 +302,10 @@ impl<'a> Builder<'a> {
 
     /// Returns a whole number from `min` to `max`, as a string.
     fn draw_number(&mut self, field: &FieldDescriptor, min: i128, max: i128) -> Value {
-        let is_in_range = |text: &str| text.parse().is_ok_and(|number: i128| (min..=max).contains(&number));
-        if let Some(known) = self.recall(field.name(), 0, is_in_range) {
+        let known = self.recall(field.name(), 0, |text| {
+            text.parse().is_ok_and(|number: i128| (min..=max).contains(&number))
+        });
+        if let Some(known) = known {
             return known.into();
         }
         let soon = i128::from(self.rng.between(1, 20));
@@ -315,12 +314,13 @@ impl<'a> Builder<'a> {
             name if name.contains("height") => i128::from(self.sources.height) + soon - 5,
             name if name.contains("time") => {
                 let now = i128::from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-                (now + soon)
-                    * if name.contains("timestamp") {
-                        self.pick(&[1, 1_000_000_000])
-                    } else {
-                        1
-                    }
+                // A timestamp may be in seconds or in nanoseconds.
+                let scale = if name.contains("timestamp") {
+                    self.pick(&[1, 1_000_000_000])
+                } else {
+                    1
+                };
+                (now + soon) * scale
             }
             _ => self.pick(&[0, 1, 1, 2, soon]),
         };
@@ -328,26 +328,31 @@ impl<'a> Builder<'a> {
     }
 
     fn content_of(&self, field: &FieldDescriptor) -> Content {
-        let (options, name) = (self.sources.schema.options_of(field), field.name());
-        let ends_with = |suffix: &str| options.scalar.ends_with(suffix) || options.custom_type.ends_with(suffix);
-        let is_address = ends_with("AddressString") || ADDRESS_WORDS.iter().any(|word| name.contains(word));
-        match name {
-            _ if ends_with("Dec") => Content::Decimal {
+        let options = self.sources.schema.options_of(field);
+        let name = field.name();
+        let is_address = options.has_type("AddressString") || ADDRESS_WORDS.iter().any(|word| name.contains(word));
+        if options.has_type("Dec") {
+            Content::Decimal {
                 is_scaled: !options.custom_type.is_empty(),
-            },
-            _ if ends_with("Int") || ends_with("Uint") => Content::Integer,
-            _ if ends_with("ValidatorAddressString") || is_address && name.contains("validator") => {
-                Content::ValidatorAddress
             }
-            _ if is_address => Content::Address,
-            _ if name.contains("denom") => Content::Denom,
-            _ if name.contains("type_url") || name.starts_with("msg") => Content::TypeUrl,
-            _ => Content::Text,
+        } else if options.has_type("Int") || options.has_type("Uint") {
+            Content::Integer
+        } else if options.has_type("ValidatorAddressString") || (is_address && name.contains("validator")) {
+            Content::ValidatorAddress
+        } else if is_address {
+            Content::Address
+        } else if name.contains("denom") {
+            Content::Denom
+        } else if name.contains("type_url") || name.starts_with("msg") {
+            Content::TypeUrl
+        } else {
+            Content::Text
         }
     }
 
     fn draw_string(&mut self, field: &FieldDescriptor) -> String {
-        let (content, name) = (self.content_of(field), field.name());
+        let content = self.content_of(field);
+        let name = field.name();
         if self.is_boundary {
             return self.draw_boundary_string(content);
         }
@@ -356,14 +361,10 @@ impl<'a> Builder<'a> {
         } = self.sources;
         let other = self.rng.below(actors.len() as u64) as usize;
         let actor = &actors[if self.rng.one_in(2) { self.actor } else { other }];
-        let has_prefix_of = |address: &'a str| move |text: &str| prefix_of(text) == prefix_of(address);
-        let is_small = |text: &str| text.parse().is_ok_and(|amount: u64| (1..=MAX_AMOUNT).contains(&amount));
         match content {
             Content::Address if self.rng.one_in(10) => self.draw_unused_address(20),
-            Content::Address => (self.recall(name, 1, has_prefix_of(&actor.address))).unwrap_or(actor.address.clone()),
-            Content::ValidatorAddress => {
-                (self.recall(name, 1, has_prefix_of(&actor.operator))).unwrap_or(actor.operator.clone())
-            }
+            Content::Address => self.recall_address(name, &actor.address),
+            Content::ValidatorAddress => self.recall_address(name, &actor.operator),
             Content::Denom if self.rng.one_in(8) => self.recall(name, 0, |_| true).unwrap_or(denom.to_owned()),
             Content::Denom => denom.to_owned(),
             Content::Integer if self.rng.one_in(5) => self.recall(name, 0, is_small).unwrap_or("1".to_owned()),
@@ -375,10 +376,11 @@ impl<'a> Builder<'a> {
                 kind.map(|kind| format!("/{}", kind.full_name())).unwrap_or_default()
             }),
             Content::Text => {
-                // A field without options may still be an amount.
-                let is_harmless = |text: &str| is_small(text) || !text.starts_with(char::is_numeric);
                 let unrelated = u64::from(self.rng.one_in(4));
-                let known = self.recall(name, unrelated, is_harmless);
+                // A field without options may still be an amount.
+                let known = self.recall(name, unrelated, |text| {
+                    is_small(text) || !text.starts_with(char::is_numeric)
+                });
                 // "1" is a valid name, weight, threshold and share.
                 known.unwrap_or_else(|| self.pick(&["1", "1", "1", "1", "2", "0.5", "", "trialnet"]).to_owned())
             }
@@ -432,23 +434,30 @@ impl<'a> Builder<'a> {
         bech32::encode::<Bech32>(Hrp::parse_unchecked(prefix), &self.rng.bytes(length)).unwrap_or_default()
     }
 
+    /// Returns a known address with the same prefix as `fallback` for the field `name`, or else `fallback`.
+    fn recall_address(&mut self, name: &str, fallback: &str) -> String {
+        let known = self.recall(name, 1, |text| prefix_of(text) == prefix_of(fallback));
+        known.unwrap_or_else(|| fallback.to_owned())
+    }
+
     /// Usually returns a known value for the field `name`: from the message's fact, or else from any other. See
     /// [`Fact::draw`].
     fn recall(&mut self, name: &str, unrelated: u64, fits: impl Fn(&str) -> bool) -> Option<String> {
         if self.is_boundary || self.rng.one_in(6) {
             return None;
         }
-        if let Some(known) = self
-            .fact
-            .draw(self.rng, name, unrelated, &fits)
-            .filter(|_| !self.rng.one_in(8))
+        if let Some(known) = self.fact.draw(self.rng, name, unrelated, &fits)
+            && !self.rng.one_in(8)
         {
             return Some(known.to_owned());
         }
-        (0..4).find_map(|_| {
+        for _ in 0..4 {
             let fact = self.sources.facts.draw(self.rng, "");
-            fact.draw(self.rng, name, unrelated, &fits).map(str::to_owned)
-        })
+            if let Some(known) = fact.draw(self.rng, name, unrelated, &fits) {
+                return Some(known.to_owned());
+            }
+        }
+        None
     }
 
     fn pick<T: Copy + Default>(&mut self, items: &[T]) -> T {
@@ -456,21 +465,37 @@ impl<'a> Builder<'a> {
     }
 }
 
+/// Returns the index of the actor that has `address`, as an account or as an operator.
+fn find_actor(actors: &[Actor], address: &str) -> Option<usize> {
+    actors
+        .iter()
+        .position(|actor| actor.address == address || actor.operator == address)
+}
+
+/// Returns whether `text` is an amount from 1 to [`MAX_AMOUNT`].
+fn is_small(text: &str) -> bool {
+    text.parse().is_ok_and(|amount: u64| (1..=MAX_AMOUNT).contains(&amount))
+}
+
 /// Returns the human-readable part of a text that has the form of a Bech32 address.
 fn prefix_of(text: &str) -> Option<&str> {
     /// The characters for 20 bytes and the checksum.
     const MIN_DATA: usize = 38;
     let (prefix, data) = text.rsplit_once('1')?;
-    (data.len() >= MIN_DATA && text.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(prefix)
+    if data.len() < MIN_DATA || !text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return None;
+    }
+    Some(prefix)
 }
 
 /// Returns whether `error`, in lower case and without separators, names `field`, its `value` or a field inside it.
 fn is_named(field: &FieldDescriptor, value: &Value, error: &str) -> bool {
-    let mentions = |name: &str| name.split('_').any(|word| word.len() > 3 && error.contains(word));
     let mut pending = vec![(field.name(), value)];
     while let Some((name, value)) = pending.pop() {
+        if name.split('_').any(|word| word.len() > 3 && error.contains(word)) {
+            return true;
+        }
         match value {
-            _ if mentions(name) => return true,
             Value::String(text) if text.len() > 5 && error.contains(text.as_str()) => return true,
             Value::Array(list) => pending.extend(list.iter().map(|element| (name, element))),
             Value::Object(fields) => pending.extend(fields.iter().map(|(name, inner)| (name.as_str(), inner))),

@@ -22,13 +22,24 @@ pub(super) struct Fact(Vec<(String, String)>);
 impl Fact {
     /// Adds the strings and numbers in `value`, which is in a field with this `name`.
     pub(super) fn add(&mut self, name: &str, value: &Value) {
-        let text = match value {
-            Value::Object(fields) => return fields.iter().for_each(|(name, value)| self.add(name, value)),
-            Value::Array(list) => return list.iter().take(MAX_ELEMENTS).for_each(|value| self.add(name, value)),
-            Value::String(text) => text.clone(),
-            Value::Number(number) => number.to_string(),
-            Value::Null | Value::Bool(_) => return,
-        };
+        match value {
+            Value::Object(fields) => {
+                for (name, inner) in fields {
+                    self.add(name, inner);
+                }
+            }
+            Value::Array(list) => {
+                for element in list.iter().take(MAX_ELEMENTS) {
+                    self.add(name, element);
+                }
+            }
+            Value::String(text) => self.add_text(name, text.clone()),
+            Value::Number(number) => self.add_text(name, number.to_string()),
+            Value::Null | Value::Bool(_) => {}
+        }
+    }
+
+    fn add_text(&mut self, name: &str, text: String) {
         let entry = (name.to_owned(), text);
         if (1..=MAX_LENGTH).contains(&entry.1.len()) && self.0.len() < MAX_VALUES && !self.0.contains(&entry) {
             self.0.push(entry);
@@ -38,12 +49,16 @@ impl Fact {
     /// Adds the attributes of an ABCI event. Those of a typed event are JSON.
     pub(super) fn add_event(&mut self, event: &Value) {
         for attribute in event["attributes"].as_array().into_iter().flatten() {
-            let (name, text) = (attribute["key"].as_str(), attribute["value"].as_str());
-            let Some((name, text)) = name.zip(text) else { continue };
-            let parsed = serde_json::from_str(text)
-                .ok()
-                .filter(|value: &Value| !value.is_number());
-            self.add(name, &parsed.unwrap_or_else(|| text.into()));
+            let Some(name) = attribute["key"].as_str() else {
+                continue;
+            };
+            let Some(text) = attribute["value"].as_str() else {
+                continue;
+            };
+            match serde_json::from_str::<Value>(text) {
+                Ok(parsed) if !parsed.is_number() => self.add(name, &parsed),
+                _ => self.add(name, &text.into()),
+            }
         }
     }
 
@@ -73,16 +88,26 @@ impl Fact {
         unrelated: u64,
         fits: impl Fn(&str) -> bool,
     ) -> Option<&str> {
-        let last_word = |name: &'_ str| name.rsplit('_').next().unwrap_or_default().to_owned();
-        let weight_of = |other: &str| match other {
-            _ if other == name => 16,
-            _ if last_word(other) == last_word(name) => 3,
-            _ => unrelated,
-        };
-        let fitting = self.0.iter().filter(|(_, text)| fits(text));
-        let choices: Vec<_> = fitting.map(|(other, text)| (text.as_str(), weight_of(other))).collect();
+        let mut choices = Vec::new();
+        for (other, text) in &self.0 {
+            if !fits(text) {
+                continue;
+            }
+            let weight = if other == name {
+                16
+            } else if last_word(other) == last_word(name) {
+                3
+            } else {
+                unrelated
+            };
+            choices.push((text.as_str(), weight));
+        }
         rng.weighted(&choices)
     }
+}
+
+fn last_word(name: &str) -> &str {
+    name.rsplit('_').next().unwrap_or_default()
 }
 
 /// The latest facts of each module.
@@ -102,14 +127,17 @@ impl Facts {
     /// Adds the `response` to a query that was built from the fact `request`: one fact for each of some elements of its
     /// list, or else one for all of it.
     pub(super) fn add_response(&mut self, rng: &mut SeededRng, module: &str, request: &Value, response: &Value) {
-        let mut fields = response.as_object().into_iter().flatten();
-        let parts: Vec<(&str, &Value)> = match fields.find_map(|(name, value)| Some((name, value.as_array()?))) {
-            Some((name, list)) => (0..MAX_ELEMENTS)
-                .filter_map(|_| Some((name.as_str(), rng.choose(list)?)))
-                .collect(),
-            None if response.as_object().is_some_and(|fields| !fields.is_empty()) => vec![("", response)],
-            None => Vec::new(),
-        };
+        let Some(fields) = response.as_object() else { return };
+        let mut parts: Vec<(&str, &Value)> = Vec::new();
+        if let Some((name, list)) = fields.iter().find_map(|(name, value)| Some((name, value.as_array()?))) {
+            for _ in 0..MAX_ELEMENTS {
+                if let Some(element) = rng.choose(list) {
+                    parts.push((name, element));
+                }
+            }
+        } else if !fields.is_empty() {
+            parts.push(("", response));
+        }
         for (name, part) in parts {
             let mut fact = Fact::default();
             fact.add(name, part);
@@ -121,11 +149,17 @@ impl Facts {
     /// Draws a fact, usually a recent one of `module`.
     pub(super) fn draw(&self, rng: &mut SeededRng, module: &str) -> Fact {
         let any = rng.below(self.0.len() as u64) as usize;
-        let own = self.0.get(module).filter(|_| !rng.one_in(5));
-        let Some(facts) = own.or_else(|| self.0.values().nth(any)) else {
+        let facts = if let Some(own) = self.0.get(module)
+            && !rng.one_in(5)
+        {
+            own
+        } else if let Some(other) = self.0.values().nth(any) {
+            other
+        } else {
             return Fact::default();
         };
         let length = facts.len() as u64;
+        // The newest facts come first, so the lower of two draws favors them.
         let index = rng.below(length).min(rng.below(length));
         facts.get(index as usize).cloned().unwrap_or_default()
     }

@@ -130,12 +130,14 @@ impl<'a> Sender<'a> {
         let mut ticks = interval(Duration::from_secs_f64(1.0 / self.load.rate));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let patience = (self.target.plan.network.block_time * PENDING_BLOCKS).duration();
-        let mut last_block = (self.search.height, Instant::now());
-        while last_block.1.elapsed() < patience {
+        let mut last_height = self.search.height;
+        let mut last_block_at = Instant::now();
+        while last_block_at.elapsed() < patience {
             ticks.tick().await;
             self.read_blocks(node).await?;
-            if self.search.height != last_block.0 {
-                last_block = (self.search.height, Instant::now());
+            if self.search.height != last_height {
+                last_height = self.search.height;
+                last_block_at = Instant::now();
             }
             match self.replay {
                 Some([]) if self.pending.is_empty() && !self.has_skipped => {
@@ -155,10 +157,13 @@ impl<'a> Sender<'a> {
             if tx.height > self.search.height {
                 break;
             }
-            let resolve = |message| self.symbols.resolve(message, SystemTime::now());
             let resolved = GeneratedTx {
                 from: tx.from % self.search.actors.len(),
-                messages: tx.messages.iter().map(resolve).collect(),
+                messages: tx
+                    .messages
+                    .iter()
+                    .map(|message| self.symbols.resolve(message, SystemTime::now()))
+                    .collect(),
                 ..tx.clone()
             };
             self.send(node, resolved, Fact::default()).await?;
@@ -188,7 +193,13 @@ impl<'a> Sender<'a> {
                 self.send_attempt(node, valid).await?;
                 Some(boundary)
             }
-            Some(failed) if failed.result.is_err() => self.search.rng.one_in(10).then_some(failed),
+            Some(failed) if failed.result.is_err() => {
+                if self.search.rng.one_in(10) {
+                    Some(failed)
+                } else {
+                    None
+                }
+            }
             other => other,
         };
         for (kind, error) in self.search.take_new_errors() {
@@ -242,9 +253,10 @@ impl<'a> Sender<'a> {
         };
         let voluntary = GasPrices::parse(&format!("{VOLUNTARY_PRICE}{}", denom(self.target.plan)));
         let pays_voluntarily = tx.fee && self.prices == GasPrices::default();
-        let prices = voluntary
-            .filter(|_| pays_voluntarily)
-            .unwrap_or_else(|| self.prices.clone());
+        let prices = match voluntary {
+            Some(voluntary) if pays_voluntarily => voluntary,
+            _ => self.prices.clone(),
+        };
         let actor = &mut self.search.actors[tx.from];
         let mut sent = node
             .rpc
@@ -263,9 +275,12 @@ impl<'a> Sender<'a> {
             Err(error) => return Err(error),
         };
         actor.sequence += 1;
-        let symbolize = |message| self.symbols.symbolize(message, SystemTime::now());
         let recorded = GeneratedTx {
-            messages: tx.messages.iter().map(symbolize).collect(),
+            messages: tx
+                .messages
+                .iter()
+                .map(|message| self.symbols.symbolize(message, SystemTime::now()))
+                .collect(),
             ..tx
         };
         let pending = Pending {
@@ -348,7 +363,8 @@ impl<'a> Sender<'a> {
     }
 
     fn record_result(&mut self, node: &Recipient<'_>, kind: String, error: Option<String>) {
-        if let Some(panic) = error.as_ref().filter(|error| error.starts_with("recovered: "))
+        if let Some(panic) = &error
+            && panic.starts_with("recovered: ")
             && self.panicked.insert(panic.clone())
         {
             (self.target.record)(Record::Warning(format!(

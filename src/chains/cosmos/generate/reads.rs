@@ -93,7 +93,8 @@ struct QuerySelector<'a> {
 
 /// See [`InputGenerator::send_reads`](trialnet_chain::InputGenerator::send_reads).
 pub(super) async fn send_reads(target: InputTarget<'_>) -> Result<!, RpcError> {
-    let (focus, (_, rpc)) = (Focus::default(), &target.nodes[0]);
+    let focus = Focus::default();
+    let (_, rpc) = &target.nodes[0];
     let connections = try_join_all((0..CONNECTIONS).map(|_| repeat(rpc, &focus)));
     let (never, _) = tokio::try_join!(select_queries(target, &focus), connections)?;
     Ok(never)
@@ -115,13 +116,15 @@ async fn repeat(rpc: &Rpc, focus: &Focus) -> Result<!, RpcError> {
 }
 
 async fn select_queries(target: InputTarget<'_>, focus: &Focus) -> Result<!, RpcError> {
-    let (plan, (name, rpc)) = (target.plan, &target.nodes[0]);
+    let plan = target.plan;
+    let (name, rpc) = &target.nodes[0];
     let mut selector: Option<QuerySelector<'_>> = None;
     loop {
         let known = selector.as_ref().map(|selector| &selector.search.schema);
         if let Some(schema) = Schema::try_read(rpc, known).await? {
             let selector = selector.get_or_insert_with(|| {
-                let (rng, actor) = (SeededRng::new(plan.seed, name), Actor::new(plan, &operator(name)));
+                let rng = SeededRng::new(plan.seed, name);
+                let actor = Actor::new(plan, &operator(name));
                 QuerySelector {
                     search: Search::new(Arc::clone(&schema), rng, vec![actor], plan),
                     watched: Vec::new(),
@@ -201,9 +204,10 @@ impl QuerySelector<'_> {
     ) -> Result<(), RpcError> {
         let schema = Arc::clone(&self.search.schema);
         if let Some((module, fact)) = self.search.rng.choose(deleted) {
-            let is_of_module = |method: &&MethodDescriptor| schema::module_of(&method.input()) == *module;
-            for method in schema.queries.iter().filter(is_of_module) {
-                self.try_query(grpc, method, fact).await?;
+            for method in &schema.queries {
+                if schema::module_of(&method.input()) == *module {
+                    self.try_query(grpc, method, fact).await?;
+                }
             }
         }
         for _ in 0..NEW_QUERIES {
@@ -212,15 +216,7 @@ impl QuerySelector<'_> {
                 self.try_query(grpc, method, &fact).await?;
             }
         }
-        // A new query must have the time to show a change.
-        let rank = |watched: &Watched| {
-            if watched.blocks < PATIENCE {
-                u64::MAX
-            } else {
-                watched.weight()
-            }
-        };
-        self.watched.sort_by_key(|watched| std::cmp::Reverse(rank(watched)));
+        self.watched.sort_by_key(|watched| std::cmp::Reverse(watched.rank()));
         self.watched.truncate(MAX_WATCHED);
         Ok(())
     }
@@ -260,17 +256,16 @@ impl QuerySelector<'_> {
 
     /// Searches for a message, and keeps its simulation if it is valid.
     async fn replace_simulation(&mut self, client: &CometClient) -> Result<(), RpcError> {
-        let attempt = self
-            .search
-            .try_message(client)
-            .await?
-            .filter(|attempt| attempt.result.is_ok());
+        let attempt = self.search.try_message(client).await?;
+        // The selector reports no errors, so they must not pile up.
         self.search.take_new_errors();
-        if let Some(Attempt { message, .. }) = attempt
+        if let Some(Attempt { message, result, .. }) = attempt
+            && result.is_ok()
             && let Ok(encoded) = self.search.schema.encode_any(&message)
         {
             let tx = self.search.actors[0].build_unsigned(vec![encoded]);
-            let (path, request) = (SIMULATE.to_owned(), proto::SimulateRequest { tx }.encode_to_vec());
+            let path = SIMULATE.to_owned();
+            let request = proto::SimulateRequest { tx }.encode_to_vec();
             let description = format!("a simulation of {}", name_of(&message));
             self.simulation = Some((Arc::new(Read { path, request }), description));
         }
@@ -283,17 +278,30 @@ impl QuerySelector<'_> {
         let Some(query) = self.search.rng.weighted(&weights) else {
             return;
         };
-        let simulation = self
-            .simulation
-            .clone()
-            .filter(|_| self.search.rng.one_in(SIMULATION_ODDS));
-        let (read, subject) = simulation.unwrap_or_else(|| (Arc::clone(&query.read), query.description.clone()));
-        (*lock(&self.focus.read), self.subject) = (Some(read), subject);
+        let (read, subject) = if let Some(simulation) = &self.simulation
+            && self.search.rng.one_in(SIMULATION_ODDS)
+        {
+            simulation.clone()
+        } else {
+            (Arc::clone(&query.read), query.description.clone())
+        };
+        *lock(&self.focus.read) = Some(read);
+        self.subject = subject;
         self.rests_until = height + if query.changes > 0 { REST_BLOCKS } else { 0 };
     }
 }
 
 impl Watched {
+    /// Returns the priority with which the query stays watched.
+    fn rank(&self) -> u64 {
+        // A new query must have the time to show a change.
+        if self.blocks < PATIENCE {
+            u64::MAX
+        } else {
+            self.weight()
+        }
+    }
+
     /// Returns how promising the query is, by the share of the blocks in which its answer has changed or shrunk. A
     /// small answer without pages counts more, because the node then spends more of its time on the key that changes.
     fn weight(&self) -> u64 {
@@ -330,12 +338,13 @@ async fn read_events(client: &CometClient, height: u64) -> Vec<Fact> {
     // CometBFT 0.38 has merged the other two into the first.
     let own = ["finalize_block_events", "begin_block_events", "end_block_events"].map(|key| &results[key]);
     let events = txs.chain(own).filter_map(Value::as_array).flatten();
-    let to_fact = |event| {
+    let mut facts = Vec::new();
+    for event in events {
         let mut fact = Fact::default();
         fact.add_event(event);
-        fact
-    };
-    events.map(to_fact).collect()
+        facts.push(fact);
+    }
+    facts
 }
 
 /// Counts the values in an answer. The SDK answers with zero for an amount that it does not store.

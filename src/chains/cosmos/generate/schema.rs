@@ -49,15 +49,17 @@ fn short_name(name: &str) -> String {
 
 /// Returns the package of a type without its version, such as `cosmos.gov`.
 pub(super) fn module_of(descriptor: &MessageDescriptor) -> String {
-    let is_version = |part: &&str| {
-        part.strip_prefix('v')
-            .is_some_and(|rest| rest.starts_with(char::is_numeric))
-    };
     let parts = descriptor
         .package_name()
         .split('.')
         .take_while(|part| !is_version(part));
     parts.collect::<Vec<_>>().join(".")
+}
+
+/// Returns whether a part of a package name is a version, such as `v1beta1`.
+fn is_version(part: &str) -> bool {
+    part.strip_prefix('v')
+        .is_some_and(|rest| rest.starts_with(char::is_numeric))
 }
 
 impl Schema {
@@ -76,7 +78,9 @@ impl Schema {
         let method = "/cosmos.reflection.v1.ReflectionService/FileDescriptors";
         let proto::FileDescriptorsResponse { mut files } = query(rpc, method, &()).await?;
         files.sort_unstable();
-        if let Some(known) = known.filter(|known| known.files == files) {
+        if let Some(known) = known
+            && known.files == files
+        {
             return Ok(Arc::clone(known));
         }
         let service = "/cosmos.base.reflection.v1beta1.ReflectionService";
@@ -95,11 +99,12 @@ impl Schema {
     /// Builds the schema from encoded `FileDescriptorProto`s, and the type URLs that implement each interface.
     pub(super) fn new(files: Vec<Vec<u8>>, interfaces: &BTreeMap<String, Vec<String>>) -> Self {
         let pool = build_pool(&files);
-        let (mut signers, mut options) = (BTreeMap::new(), BTreeMap::new());
-        for file in files
-            .iter()
-            .filter_map(|file| proto::AnnotatedFile::decode(&file[..]).ok())
-        {
+        let mut signers = BTreeMap::new();
+        let mut options = BTreeMap::new();
+        for file in &files {
+            let Ok(file) = proto::AnnotatedFile::decode(&file[..]) else {
+                continue;
+            };
             for message in file.messages {
                 let name = format!("{}.{}", file.package, message.name);
                 let fields = message.fields.into_iter();
@@ -107,19 +112,14 @@ impl Schema {
                 signers.insert(name, message.options.signers);
             }
         }
-        let resolve = |urls: &Vec<String>| -> Vec<MessageDescriptor> {
-            let names: BTreeSet<&str> = urls.iter().map(|url| url.trim_start_matches('/')).collect();
-            names
-                .into_iter()
-                .filter_map(|name| pool.get_message_by_name(name))
-                .collect()
-        };
-        let mut messages = interfaces.get(MSG).map(resolve).unwrap_or_default();
+        let mut messages = interfaces.get(MSG).map_or_default(|urls| resolve_types(&pool, urls));
         messages.retain(|message| {
             let fields: &[String] = signers.get(message.full_name()).map_or(&[], Vec::as_slice);
             !fields.is_empty() && fields != ["authority"]
         });
-        let implementations = interfaces.iter().map(|(name, urls)| (short_name(name), resolve(urls)));
+        let implementations = interfaces
+            .iter()
+            .map(|(name, urls)| (short_name(name), resolve_types(&pool, urls)));
         let services = pool.services().filter(|service| service.name() == "Query");
         Self {
             implementations: implementations.collect(),
@@ -168,7 +168,9 @@ impl Schema {
             .ok_or_else(|| format!("unknown message type {}", any["@type"]))?;
         let type_url = format!("/{}", descriptor.full_name());
         let mut fields = any.clone();
-        fields.as_object_mut().map(|fields| fields.remove("@type"));
+        if let Some(fields) = fields.as_object_mut() {
+            fields.remove("@type");
+        }
         let value = encode(descriptor, &fields)?;
         Ok(proto::Any { type_url, value })
     }
@@ -180,6 +182,15 @@ impl Schema {
     }
 }
 
+/// Returns the types of `pool` that these type URLs name, each once and in the order of their names.
+fn resolve_types(pool: &DescriptorPool, urls: &[String]) -> Vec<MessageDescriptor> {
+    let names: BTreeSet<&str> = urls.iter().map(|url| url.trim_start_matches('/')).collect();
+    names
+        .into_iter()
+        .filter_map(|name| pool.get_message_by_name(name))
+        .collect()
+}
+
 /// Encodes the JSON form of a message.
 pub(super) fn encode(descriptor: MessageDescriptor, message: &Value) -> Result<Vec<u8>, String> {
     let message = DynamicMessage::deserialize(descriptor, message);
@@ -189,13 +200,12 @@ pub(super) fn encode(descriptor: MessageDescriptor, message: &Value) -> Result<V
 /// Decodes a message to JSON with the field names of its definition; `null` if that fails.
 pub(super) fn decode(descriptor: MessageDescriptor, bytes: &[u8]) -> Value {
     let options = SerializeOptions::new().use_proto_field_name(true);
-    let message = DynamicMessage::decode(descriptor, bytes).ok();
-    let json = message.and_then(|message| {
-        message
-            .serialize_with_options(serde_json::value::Serializer, &options)
-            .ok()
-    });
-    json.unwrap_or_default()
+    let Ok(message) = DynamicMessage::decode(descriptor, bytes) else {
+        return Value::Null;
+    };
+    message
+        .serialize_with_options(serde_json::value::Serializer, &options)
+        .unwrap_or_default()
 }
 
 /// Returns a pool with each of the encoded `files` that is valid. Those of a real chain import files that it lacks, and
@@ -207,13 +217,20 @@ fn build_pool(files: &[Vec<u8>]) -> DescriptorPool {
         .filter_map(|file| FileDescriptorProto::decode(&file[..]).ok());
     let mut waiting: BTreeMap<String, _> = decoded.map(|file| (file.name().to_owned(), file)).collect();
     loop {
-        let is_ready = |file: &FileDescriptorProto| !file.dependency.iter().any(|name| waiting.contains_key(name));
-        let ready = waiting.iter().filter(|(_, file)| is_ready(file));
-        let ready: Vec<String> = ready.map(|(name, _)| name.clone()).collect();
+        // A file can be added only after the files that it imports.
+        let mut ready = Vec::new();
+        for (name, file) in &waiting {
+            if !file.dependency.iter().any(|import| waiting.contains_key(import)) {
+                ready.push(name.clone());
+            }
+        }
         if ready.is_empty() {
             return pool;
         }
-        for mut file in ready.iter().filter_map(|name| waiting.remove(name)) {
+        for name in ready {
+            let Some(mut file) = waiting.remove(&name) else {
+                continue;
+            };
             file.dependency.retain(|name| pool.get_file_by_name(name).is_some());
             file.public_dependency.clear();
             file.extension.clear();

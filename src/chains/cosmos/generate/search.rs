@@ -180,38 +180,52 @@ impl Search {
     fn draw_type(&mut self) -> Option<(MessageDescriptor, Fact)> {
         let schema = Arc::clone(&self.schema);
         if self.height >= self.focus.1 {
-            let modules = (0..2).filter_map(|_| self.rng.choose(&schema.messages).map(module_of));
-            self.focus = (modules.collect(), self.height + FOCUS_BLOCKS);
+            let mut modules = Vec::new();
+            for _ in 0..2 {
+                if let Some(kind) = self.rng.choose(&schema.messages) {
+                    modules.push(module_of(kind));
+                }
+            }
+            self.focus = (modules, self.height + FOCUS_BLOCKS);
         }
         let follow_up = if self.rng.one_in(3) {
             self.follow_ups.pop_front()
         } else {
             None
         };
-        let weight = |kind: &MessageDescriptor| {
-            let weight = match self.progress.get(kind.full_name()) {
-                Some(progress) if progress.has_succeeded => 8,
-                Some(progress) => 32 >> (progress.simulations_since_news / PATIENCE).min(4),
-                None => 64,
-            };
-            match &follow_up {
-                Some((module, _)) if *module != module_of(kind) => 0,
-                None if self.focus.0.contains(&module_of(kind)) => weight * 3,
-                _ => weight,
-            }
-        };
-        let weights: Vec<_> = schema.messages.iter().map(weight).enumerate().collect();
+        let follow_up_module = follow_up.as_ref().map(|(module, _)| module.as_str());
+        let mut weights = Vec::new();
+        for (index, kind) in schema.messages.iter().enumerate() {
+            weights.push((index, self.weight_of(kind, follow_up_module)));
+        }
         let kind = schema.messages[self.rng.weighted(&weights)?].clone();
-        let fact = follow_up.map_or_else(|| self.facts.draw(&mut self.rng, &module_of(&kind)), |(_, fact)| fact);
+        let fact = match follow_up {
+            Some((_, fact)) => fact,
+            None => self.facts.draw(&mut self.rng, &module_of(&kind)),
+        };
         Some((kind, fact))
+    }
+
+    /// Returns the weight with which a message type is drawn. A follow-up allows only the types of its module.
+    fn weight_of(&self, kind: &MessageDescriptor, follow_up_module: Option<&str>) -> u64 {
+        let weight = match self.progress.get(kind.full_name()) {
+            Some(progress) if progress.has_succeeded => 8,
+            Some(progress) => 32 >> (progress.simulations_since_news / PATIENCE).min(4),
+            None => 64,
+        };
+        match follow_up_module {
+            Some(module) if module != module_of(kind) => 0,
+            None if self.focus.0.contains(&module_of(kind)) => weight * 3,
+            _ => weight,
+        }
     }
 
     /// For a type that has never succeeded, may draw an earlier message with a rare error.
     fn draw_promising(&mut self, kind: &str) -> Option<Value> {
-        let progress = self
-            .progress
-            .get(kind)
-            .filter(|progress| !progress.has_succeeded && self.rng.one_in(2))?;
+        let progress = self.progress.get(kind)?;
+        if progress.has_succeeded || !self.rng.one_in(2) {
+            return None;
+        }
         let weights: Vec<_> = progress
             .errors
             .values()
@@ -231,8 +245,13 @@ impl Search {
 
     async fn simulate(&mut self, node: &CometClient, message: Value, fact: &Fact) -> Result<Attempt, RpcError> {
         let substitute = self.rng.choose(&self.actors).map(|actor| &actor.address);
-        let replace = |text: &str| substitute.filter(|_| self.foreign_addresses.contains(text)).cloned();
-        let mut message = map_strings(&message, &replace);
+        let mut message = map_strings(&message, &|text| {
+            if self.foreign_addresses.contains(text) {
+                substitute.cloned()
+            } else {
+                None
+            }
+        });
         let from = self.builder(fact).assign_signer(&mut message, None);
         let result = match self.schema.encode_any(&message) {
             Ok(encoded) => {
@@ -270,7 +289,10 @@ impl Search {
         };
         let has_room = progress.errors.len() < MAX_ERRORS;
         match progress.errors.get_mut(&mask(error)) {
-            Some((count, last)) => (*count, *last) = (*count + 1, message.clone()),
+            Some((count, last)) => {
+                *count += 1;
+                *last = message.clone();
+            }
             None if has_room => {
                 progress.errors.insert(mask(error), (1, message.clone()));
                 progress.simulations_since_news = 0;
@@ -291,16 +313,19 @@ pub(super) fn name_of(any: &Value) -> String {
 }
 
 /// Removes what the SDK adds to every error of a transaction.
-pub(super) fn shorten_error(error: &str) -> String {
-    let error = error
-        .split_once("message index: ")
-        .and_then(|(_, rest)| rest.split_once(": "))
-        .map_or(error, |(_, rest)| rest);
-    let error = error.trim_start_matches("failed to simulate tx: ");
-    let ends = [" [", " With gas wanted", " with gas used", "\n"];
-    ends.iter()
-        .fold(error, |error, end| error.split(end).next().unwrap_or(error))
-        .to_owned()
+pub(super) fn shorten_error(mut error: &str) -> String {
+    if let Some((_, from_index)) = error.split_once("message index: ")
+        && let Some((_, rest)) = from_index.split_once(": ")
+    {
+        error = rest;
+    }
+    error = error.trim_start_matches("failed to simulate tx: ");
+    for end in [" [", " With gas wanted", " with gas used", "\n"] {
+        if let Some((before, _)) = error.split_once(end) {
+            error = before;
+        }
+    }
+    error.to_owned()
 }
 
 /// Returns the plain words of an error, without the values that it quotes.
