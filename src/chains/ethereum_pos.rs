@@ -1,4 +1,4 @@
-//! Ethereum with proof of stake. `pos/definition.toml` is an ordinary chain definition; this module adds only the
+//! Ethereum with proof of stake. `ethereum_pos/definition.toml` is an ordinary chain definition; this module adds only the
 //! built-in versions and the validation of its `config`.
 
 use std::collections::BTreeMap;
