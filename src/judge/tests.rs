@@ -112,7 +112,8 @@ struct Sim {
     version: Vec<String>,
     /// Whether the nodes report their application state.
     states: bool,
-    /// The finalized height that every node reports, up to its own height.
+    /// The finalized height that every node reports, up to its own height. A healthy chain has `u64::MAX`, because
+    /// the end of a run waits for finality.
     finalized: Option<u64>,
     /// The height beyond which each node finalizes nothing.
     highest_finalized: Vec<u64>,

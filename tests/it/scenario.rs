@@ -287,21 +287,9 @@ fn shipped_scenarios_and_templates_are_valid() {
             assert_eq!(plan.outcome().is_some(), fails, "{path:?}: {:?}", plan.outcome());
         }
     }
-    for chain in [
-        "devnode",
-        "cometbft",
-        "ethereum",
-        "ethereum-clique",
-        "cosmos-sdk",
-        "cita-cloud",
-        "custom",
-    ] {
-        load(
-            chain,
-            trialnet_chains::chain_by_name(chain).info().template.unwrap(),
-            Some(seed()),
-        )
-        .unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
+    for info in trialnet_chains::BUILTIN.chains().map(|chain| chain.info()) {
+        let Some(starter) = info.template else { continue };
+        load(info.name, starter, Some(seed())).unwrap_or_else(|diagnostics| panic!("{diagnostics}"));
     }
 }
 

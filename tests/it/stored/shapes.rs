@@ -108,6 +108,18 @@ fn describe_shapes() -> String {
     format!("{}\n\n{codes}\n", reachable.values().flatten().join("\n\n"))
 }
 
+/// Lists the lines of the changed `blocks` that are in none of the changed `others`, with the names of their types.
+fn describe_own_lines(blocks: &BTreeSet<&str>, others: &BTreeSet<&str>) -> String {
+    let shared: BTreeSet<&str> = others.difference(blocks).flat_map(|block| block.lines()).collect();
+    let mut own = Vec::new();
+    for line in blocks.difference(others).flat_map(|block| block.lines()) {
+        if line.starts_with("struct ") || line.starts_with("enum ") || !shared.contains(line) {
+            own.push(line);
+        }
+    }
+    own.join("\n")
+}
+
 #[test]
 fn a_stored_type_changes_only_with_the_format() {
     let path = repository().join(format!("fixtures/stored/shapes-{STORED_FORMAT}.txt"));
@@ -121,12 +133,9 @@ fn a_stored_type_changes_only_with_the_format() {
     let current: BTreeSet<&str> = current.split("\n\n").collect();
     assert!(
         frozen == current,
-        "stored types have changed. Raise STORED_FORMAT and add a migration, as src/model/stored.rs describes. If \
-         format {STORED_FORMAT} has not been released, delete {} and run this test with TRIALNET_BLESS=1.\n\n\
-         BEFORE\n{}\n\nNOW\n{}",
-        path.display(),
-        frozen.difference(&current).join("\n"),
-        current.difference(&frozen).join("\n"),
+        "stored types have changed. Follow fixtures/stored/README.md.\n\nBEFORE\n{}\n\nNOW\n{}",
+        describe_own_lines(&frozen, &current),
+        describe_own_lines(&current, &frozen),
     );
 }
 
