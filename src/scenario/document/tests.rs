@@ -119,9 +119,9 @@ fn new_groups_have_the_same_order_in_the_plan_as_in_the_text() {
 #[test]
 fn a_problem_quotes_the_edit_that_has_it() {
     let mut document: Document = "[network]\nchain = 'devnode'\nvalidators = 4".parse().unwrap();
-    document.set(&["prepare", "disks"], vec!["validator-0", "nobody"]);
+    document.set(&["prepare", "disks"], vec!["validator-0", "absent"]);
     let errors = document.to_plan("the session", &options()).unwrap_err();
     let problem = &errors.problems()[0];
     let (name, text) = errors.file_of(problem);
-    assert_eq!((name, &text[problem.span.clone()]), ("the session", "\"nobody\""));
+    assert_eq!((name, &text[problem.span.clone()]), ("the session", "\"absent\""));
 }

@@ -128,7 +128,7 @@ fn a_diagnostic_shows_a_relative_path_as_it_was_written() {
 #[test]
 fn a_patch_that_matches_nothing_is_an_error_in_a_base_file() {
     let directory = tempfile::tempdir().unwrap();
-    let patches = "[backend.kubernetes]\npatches = [{ groups = ['nobody'], patch = {} }]";
+    let patches = "[backend.kubernetes]\npatches = [{ groups = ['absent'], patch = {} }]";
     fs::write(directory.path().join("base.toml"), format!("{NETWORK}{patches}")).unwrap();
     let file = directory.path().join("x.toml");
     fs::write(&file, "extends = 'base.toml'").unwrap();
