@@ -1,40 +1,31 @@
 //! `trialnet run`: runs scenarios sequentially or concurrently, once or repeatedly.
 
-use std::collections::VecDeque;
+mod attempt;
+mod queue;
+
 use std::io::Write as _;
 use std::num::NonZeroUsize;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, ValueEnum, ValueHint};
-use futures::FutureExt as _;
 use serde_json::json;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-use trialnet_model::plan::secrets;
-use trialnet_model::record::Event;
-use trialnet_model::verdict::Verdict;
 use trialnet_model::{ScenarioPlan, count, env};
 use trialnet_report::compare::RunMetrics;
-use trialnet_report::run_dir::{self, RunDirAllocator, relative_path};
-use trialnet_report::suite::{Attempt, NotRun, RunResult, Suite};
+use trialnet_report::run_dir;
+use trialnet_report::suite::{RunResult, Suite};
 use trialnet_report::summary::{Layout, format_leftovers};
-use trialnet_report::terminal::{Terminal, Verbosity};
-use trialnet_report::text::prefixed;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{exit, markdown, repeated};
-use trialnet_run::detached::{DEFAULT_LIFETIME, Detached, Detachment};
-use trialnet_run::{Mode, RunOptions, RunOutcome, detached};
-use trialnet_scenario::{Diagnostics, LoadedScenario};
-use trialnet_tasks as tasks;
+use trialnet_run::RunOptions;
 
+use self::attempt::{QueuedRun, run_once};
 use super::context::{Context, print_json};
 use super::options::{Backend, ClusterArgs, CreateArg};
-use super::scenarios::{FileRun, LoadArgs, print_diagnostics};
+use super::scenarios::{FileRun, LoadArgs};
 use super::shard::Shard;
-use super::status::render_with_commands;
-use super::watch;
 use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};
 
@@ -205,115 +196,11 @@ impl RunArgs {
     }
 }
 
-/// A run that waits for its next attempt.
-#[derive(Clone)]
-struct QueuedRun {
-    /// See [`RunResult::name`].
-    name: String,
-    file: PathBuf,
-    loaded: LoadedScenario,
-    retried: Vec<Attempt>,
-}
-
-impl QueuedRun {
-    /// Queues one of the runs `all`.
-    fn new((file, loaded): FileRun, all: &[FileRun], repetition: Option<usize>) -> Self {
-        let name = loaded.plan.name();
-        let is_ambiguous = (all.iter()).any(|(other, run)| run.plan.name() == name && *other != file);
-        let place = prefixed(" in ", is_ambiguous.then(|| file.display()));
-        Self {
-            name: format!("{name}{place}{}", prefixed(" #", repetition)),
-            file,
-            loaded,
-            retried: Vec::new(),
-        }
-    }
-}
-
-/// Runs `runs` with their repetitions and retries, and prints a line for each. Returns the worst exit code.
+/// Runs `runs` as a suite, writes its reports and prints its summary. Returns the worst exit code.
 async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &Ui) -> Result<(u8, Suite)> {
-    let (started, mut times) = (Instant::now(), args.repetitions());
+    let started = Instant::now();
     let mut suite = create_suite(args)?;
-    let mut run_dirs = RunDirAllocator::new(&suite.dir);
-    let total = runs.len().checked_mul(times).filter(|_| times < usize::MAX);
-    let number = (times > 1).then_some(1);
-    let mut waiting: VecDeque<_> = runs
-        .iter()
-        .map(|run| QueuedRun::new(run.clone(), runs, number))
-        .collect();
-    let (mut repetition, mut worst, mut running) = (1, exit::PASSED, JoinSet::new());
-    let is_cancelled = || options.cancel.stop.is_cancelled();
-    loop {
-        let stop = is_cancelled() || ((args.fail_fast || args.until_fail) && worst != exit::PASSED);
-        while running.len() < args.jobs.get() {
-            if waiting.is_empty() && repetition < times && !stop {
-                repetition += 1;
-                let reloaded = runs
-                    .iter()
-                    .map(|run| Ok(QueuedRun::new(reload(run, args)?, runs, Some(repetition))));
-                match reloaded.collect() {
-                    Ok(reloaded) => waiting = reloaded,
-                    Err(diagnostics) => {
-                        print_diagnostics(&diagnostics, ui);
-                        let (name, error) = (format!("repetition {repetition}"), Some(diagnostics.summary()));
-                        suite.not_run.push(NotRun { name, error });
-                        (worst, times) = (exit::worst([worst, exit::SCENARIO_INVALID]), repetition);
-                    }
-                }
-            }
-            // A run that has been promised a retry gets it.
-            let Some(queued) = waiting.pop_front_if(|queued| !stop || !queued.retried.is_empty()) else {
-                break;
-            };
-            let run_dir = Some(run_dirs.allocate(queued.loaded.plan.name()));
-            let options = RunOptions {
-                run_dir,
-                ..options.clone()
-            };
-            let attempt = Box::pin(run_once(queued.clone(), options, args.clone(), true, ui.clone()));
-            let panicked = |_| Err(CommandError::new(exit::INTERNAL_ERROR, "the run has panicked"));
-            running.spawn(async move {
-                (
-                    AssertUnwindSafe(attempt).catch_unwind().await.unwrap_or_else(panicked),
-                    queued,
-                )
-            });
-        }
-        let exit_code = match running.join_next().await {
-            None => break,
-            Some(Err(_panic)) => exit::INTERNAL_ERROR,
-            Some(Ok((Err(error), queued))) => {
-                let (name, message) = (queued.name, Some(error.to_string()));
-                suite.not_run.push(NotRun { name, error: message });
-                error.print(ui)
-            }
-            Some(Ok((Ok(result), mut queued))) => {
-                let (exit_code, position) = (
-                    exit::for_outcome(&result.plan, &result.last.report),
-                    format_position(&suite, total),
-                );
-                if exit::is_retryable(exit_code) && result.retried.len() < args.retries && !is_cancelled() {
-                    ui.out(&result.format_retry_line(&position, ui.width()));
-                    queued.retried.push(result.last);
-                    waiting.push_front(queued);
-                    continue;
-                }
-                ui.out(&result.format_line(&position, ui.width()));
-                publish_result(args, &result, ui);
-                suite.results.push(result);
-                exit_code
-            }
-        };
-        worst = exit::worst([worst, exit_code]);
-    }
-    if is_cancelled() && (!waiting.is_empty() || repetition < times) {
-        worst = exit::worst([worst, exit::INTERRUPTED]);
-    }
-    suite.not_run.extend(
-        waiting
-            .into_iter()
-            .map(|QueuedRun { name, .. }| NotRun { name, error: None }),
-    );
+    let mut worst = Box::pin(queue::run_all(args, runs, options, &mut suite, ui)).await;
     if let Err(error) = suite.write_reports() {
         worst = exit::worst([worst, CommandError::during_run(error.into()).print(ui)]);
     }
@@ -337,15 +224,6 @@ fn create_suite(args: &RunArgs) -> Result<Suite> {
         results: Vec::new(),
         not_run: Vec::new(),
     })
-}
-
-/// Formats the counter of the next result, such as ` 3/12`. `total` is `None` if the runs repeat until one fails.
-fn format_position(suite: &Suite, total: Option<usize>) -> String {
-    let number = suite.results.len() + suite.not_run.len() + 1;
-    match total.map(|total| total.to_string()) {
-        Some(total) => format!("{number:>width$}/{total}", width = total.len()),
-        None => number.to_string(),
-    }
 }
 
 /// Prints the failures of a suite in full and, for repeated runs, their statistics.
@@ -424,132 +302,6 @@ fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
         Keep::Always => trialnet_engine::Keep::Always,
     };
     Ok(options)
-}
-
-/// Parses a run's scenario text again for the next repetition, which gets a new seed unless one is set.
-fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileRun, Diagnostics> {
-    let options = trialnet_run::validation_options(args.backend.into(), args.seed);
-    let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;
-    let same = runs.into_iter().find(|run| run.plan.name() == loaded.plan.name());
-    let mut reloaded = same.unwrap_or_else(|| loaded.clone());
-    reloaded.keep_lines_of(loaded);
-    Ok((file.clone(), reloaded))
-}
-
-/// Makes one attempt at a run, and shows its progress in the terminal and, with `--serve`, as a live report.
-async fn run_once(
-    queued: QueuedRun,
-    options: RunOptions,
-    args: RunArgs,
-    is_in_suite: bool,
-    ui: Ui,
-) -> Result<RunResult> {
-    let QueuedRun {
-        name,
-        file,
-        loaded,
-        retried,
-    } = queued;
-    let mut shown_plan = secrets::mask_plan(&loaded.plan);
-    for network in shown_plan.networks_mut() {
-        network.kubernetes.namespace = options.cluster.shared_namespace(&network.kubernetes).map(str::to_owned);
-    }
-    shown_plan.rename(&name);
-    let is_verbose = args.verbose;
-    let mut terminal = Terminal::new(
-        &ui,
-        &shown_plan,
-        &file,
-        Verbosity {
-            is_verbose,
-            is_in_suite,
-        },
-    );
-    let mut server = None;
-    let keeps_data = options.keep != trialnet_engine::Keep::Never;
-    let mut note_event = at_first_event(&loaded.plan, |run_dir| {
-        if !is_in_suite {
-            link_latest(run_dir);
-        }
-        let serve = |port| tasks::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone()));
-        server = args.serve.map(serve);
-    });
-    let show = |run_dir: &Path, event: &Event| {
-        note_event(run_dir);
-        terminal.event(run_dir, event);
-    };
-    let archives: Vec<_> = loaded
-        .plan
-        .networks()
-        .iter()
-        .filter_map(|plan| plan.network.data.save.clone())
-        .collect();
-    let outcome = match args.hold {
-        Hold::Never => Box::pin(trialnet_run::run(loaded, options, show))
-            .await
-            .map_err(CommandError::during_run),
-        Hold::OnFailure => Box::pin(run_and_hold(loaded, options, show, &ui)).await,
-    };
-    drop(note_event);
-    if let Some(server) = server
-        && let Err(panic) = server.await
-    {
-        tracing::warn!("the live report task failed: {panic}");
-    }
-    let outcome = outcome?;
-    let homes = relative_path(&outcome.run_dir.join("homes"));
-    if keeps_data && homes.is_dir() {
-        ui.err(&format!("the nodes' data is kept in {}", homes.display()));
-    }
-    for archive in archives {
-        let result = if outcome.report.verdict == Verdict::Passed {
-            "saved"
-        } else {
-            "did not save"
-        };
-        ui.err(&format!(
-            "{result} the network's state to {}",
-            relative_path(&archive).display()
-        ));
-    }
-    print_leftovers(&outcome.leftovers, &ui);
-    let RunOutcome { report, run_dir, .. } = outcome;
-    if !is_in_suite {
-        terminal.print_summary(&report, &run_dir);
-    }
-    let dir = relative_path(&run_dir);
-    Ok(RunResult {
-        name,
-        file,
-        plan: terminal.final_plan(&report),
-        retried,
-        last: Attempt { dir, report },
-    })
-}
-
-/// Runs a scenario in a detached process. If it fails, prints how to reach its network.
-async fn run_and_hold(
-    loaded: LoadedScenario,
-    options: RunOptions,
-    show: impl FnMut(&Path, &Event),
-    ui: &Ui,
-) -> Result<RunOutcome> {
-    let detachment = Detachment {
-        mode: Mode::HoldOnFailure,
-        lifetime: DEFAULT_LIFETIME,
-        owner: None,
-    };
-    match Box::pin(detached::start(loaded, options, detachment, show)).await? {
-        Detached::Held(run, outcome) => {
-            match run.status().await {
-                Ok(status) => ui.out(&format!("\n{}", render_with_commands(&status))),
-                Err(error) => ui.error(&error, None),
-            }
-            Ok(*outcome)
-        }
-        Detached::Ended(outcome) => Ok(*outcome),
-        Detached::Ready(_) => unreachable!("only a session reports that it is ready"),
-    }
 }
 
 /// Prints the resources that teardown could not remove, if there are any.

@@ -1,0 +1,163 @@
+//! One attempt at a run, as the terminal shows it.
+
+use std::path::{Path, PathBuf};
+
+use trialnet_model::plan::secrets;
+use trialnet_model::record::Event;
+use trialnet_model::verdict::Verdict;
+use trialnet_report::run_dir::relative_path;
+use trialnet_report::suite::{Attempt, RunResult};
+use trialnet_report::terminal::{Terminal, Verbosity};
+use trialnet_report::text::prefixed;
+use trialnet_report::ui::Ui;
+use trialnet_run::detached::{DEFAULT_LIFETIME, Detached, Detachment};
+use trialnet_run::{Mode, RunOptions, RunOutcome, detached};
+use trialnet_scenario::LoadedScenario;
+use trialnet_tasks as tasks;
+
+use super::{Hold, RunArgs, at_first_event, link_latest, print_leftovers};
+use crate::commands::scenarios::FileRun;
+use crate::commands::status::render_with_commands;
+use crate::commands::watch;
+use crate::error::{CommandError, Result};
+
+/// A run that waits for its next attempt.
+#[derive(Clone)]
+pub(super) struct QueuedRun {
+    /// See [`RunResult::name`].
+    pub(super) name: String,
+    pub(super) file: PathBuf,
+    pub(super) loaded: LoadedScenario,
+    pub(super) retried: Vec<Attempt>,
+}
+
+impl QueuedRun {
+    /// Queues one of the runs `all`.
+    pub(super) fn new((file, loaded): FileRun, all: &[FileRun], repetition: Option<usize>) -> Self {
+        let name = loaded.plan.name();
+        let is_ambiguous = (all.iter()).any(|(other, run)| run.plan.name() == name && *other != file);
+        let place = prefixed(" in ", is_ambiguous.then(|| file.display()));
+        Self {
+            name: format!("{name}{place}{}", prefixed(" #", repetition)),
+            file,
+            loaded,
+            retried: Vec::new(),
+        }
+    }
+}
+
+/// Makes one attempt at a run, and shows its progress in the terminal and, with `--serve`, as a live report.
+pub(super) async fn run_once(
+    queued: QueuedRun,
+    options: RunOptions,
+    args: RunArgs,
+    is_in_suite: bool,
+    ui: Ui,
+) -> Result<RunResult> {
+    let QueuedRun {
+        name,
+        file,
+        loaded,
+        retried,
+    } = queued;
+    let mut shown_plan = secrets::mask_plan(&loaded.plan);
+    for network in shown_plan.networks_mut() {
+        network.kubernetes.namespace = options.cluster.shared_namespace(&network.kubernetes).map(str::to_owned);
+    }
+    shown_plan.rename(&name);
+    let is_verbose = args.verbose;
+    let mut terminal = Terminal::new(
+        &ui,
+        &shown_plan,
+        &file,
+        Verbosity {
+            is_verbose,
+            is_in_suite,
+        },
+    );
+    let mut server = None;
+    let keeps_data = options.keep != trialnet_engine::Keep::Never;
+    let mut note_event = at_first_event(&loaded.plan, |run_dir| {
+        if !is_in_suite {
+            link_latest(run_dir);
+        }
+        let serve = |port| tasks::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone()));
+        server = args.serve.map(serve);
+    });
+    let show = |run_dir: &Path, event: &Event| {
+        note_event(run_dir);
+        terminal.event(run_dir, event);
+    };
+    let archives: Vec<_> = loaded
+        .plan
+        .networks()
+        .iter()
+        .filter_map(|plan| plan.network.data.save.clone())
+        .collect();
+    let outcome = match args.hold {
+        Hold::Never => Box::pin(trialnet_run::run(loaded, options, show))
+            .await
+            .map_err(CommandError::during_run),
+        Hold::OnFailure => Box::pin(run_and_hold(loaded, options, show, &ui)).await,
+    };
+    drop(note_event);
+    if let Some(server) = server
+        && let Err(panic) = server.await
+    {
+        tracing::warn!("the live report task failed: {panic}");
+    }
+    let outcome = outcome?;
+    let homes = relative_path(&outcome.run_dir.join("homes"));
+    if keeps_data && homes.is_dir() {
+        ui.err(&format!("the nodes' data is kept in {}", homes.display()));
+    }
+    for archive in archives {
+        let result = if outcome.report.verdict == Verdict::Passed {
+            "saved"
+        } else {
+            "did not save"
+        };
+        ui.err(&format!(
+            "{result} the network's state to {}",
+            relative_path(&archive).display()
+        ));
+    }
+    print_leftovers(&outcome.leftovers, &ui);
+    let RunOutcome { report, run_dir, .. } = outcome;
+    if !is_in_suite {
+        terminal.print_summary(&report, &run_dir);
+    }
+    let dir = relative_path(&run_dir);
+    Ok(RunResult {
+        name,
+        file,
+        plan: terminal.final_plan(&report),
+        retried,
+        last: Attempt { dir, report },
+    })
+}
+
+/// Runs a scenario in a detached process. If it fails, prints how to reach its network.
+async fn run_and_hold(
+    loaded: LoadedScenario,
+    options: RunOptions,
+    show: impl FnMut(&Path, &Event),
+    ui: &Ui,
+) -> Result<RunOutcome> {
+    let detachment = Detachment {
+        mode: Mode::HoldOnFailure,
+        lifetime: DEFAULT_LIFETIME,
+        owner: None,
+    };
+    match Box::pin(detached::start(loaded, options, detachment, show)).await? {
+        Detached::Held(run, outcome) => {
+            match run.status().await {
+                Ok(status) => ui.out(&format!("\n{}", render_with_commands(&status))),
+                Err(error) => ui.error(&error, None),
+            }
+            Ok(*outcome)
+        }
+        Detached::Ended(outcome) => Ok(*outcome),
+        Detached::Ready(_) => unreachable!("only a session reports that it is ready"),
+    }
+}
