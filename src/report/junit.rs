@@ -15,7 +15,7 @@ use crate::describe::step_result;
 use crate::finding;
 use crate::outcome::{check_outcome, effective_verdict};
 use crate::text::{keyword, strip_controls};
-use crate::time::elapsed;
+use crate::time::{elapsed, wall_time};
 
 /// Maximum number of findings described in one JUnit test case.
 const MAX_FINDINGS: usize = 20;
@@ -101,7 +101,7 @@ fn empty_suite(report: &Report) -> TestSuite {
     suite.add_property(("seed", report.seed.to_string().as_str()));
     suite.add_property(("backend", keyword(&report.backend).as_str()));
     suite.add_property(("coverage", coverage.as_str()));
-    suite.time = report.timings.get("run").copied().map(Duration::from_millis);
+    suite.time = Some(wall_time(report).duration());
     suite
 }
 

@@ -84,7 +84,7 @@ impl StoredRun {
     /// # Errors
     /// If the file exists but cannot be read.
     pub fn stored_report(&self) -> Result<Option<Report>, RunDirError> {
-        read_json(&self.path.join(VERDICT), stored::parse_report)
+        read_report(&self.path)
     }
 
     /// Opens the run directory of each of [`ScenarioPlan::networks`], at its first record.
@@ -193,6 +193,15 @@ impl StoredRun {
         }
         parsed
     }
+}
+
+/// Reads only the `verdict.json` of a run directory; `None` if it has none. That is enough for the scenario's name, its
+/// seed and its [wall time](crate::time::wall_time).
+///
+/// # Errors
+/// If the file exists but cannot be read.
+pub fn read_report(run_dir: &Path) -> Result<Option<Report>, RunDirError> {
+    read_json(&run_dir.join(VERDICT), stored::parse_report)
 }
 
 /// Reads the `plan.json` of a run directory; see [`ScenarioPlan::document`].

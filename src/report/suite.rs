@@ -14,8 +14,9 @@ use trialnet_model::{Ms, ScenarioPlan, count};
 use crate::layout::JUNIT;
 use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
 use crate::run_dir::{short_path, write_atomically};
-use crate::summary::{Layout, SCREEN_LINES, details, duration_ms};
+use crate::summary::{Layout, SCREEN_LINES, details};
 use crate::text::{prefixed, wrap};
+use crate::time::wall_time;
 use crate::ui::annotation::Annotation;
 use crate::ui::paint;
 use crate::{finding, junit, page};
@@ -172,7 +173,7 @@ impl RunResult {
     }
 
     fn format_with_label(&self, label: &str, position: &str, note: &str, width: usize) -> String {
-        let start = format!(" {:>6} {position} ", format_seconds(Ms(duration_ms(&self.last.report))));
+        let start = format!(" {:>6} {position} ", format_seconds(wall_time(&self.last.report)));
         let room = width
             .saturating_sub("FLAKY".len() + start.len())
             .max(self.name.len() + 3);
@@ -344,7 +345,7 @@ impl Suite {
                 "status": result.status(),
                 "result": result.describe_verdict(),
                 "message": result.message(),
-                "time": format_seconds(Ms(duration_ms(&result.last.report))),
+                "time": format_seconds(wall_time(&result.last.report)),
                 "link": link(&result.last),
                 "retried": result.retried.iter().map(link).collect_vec(),
             })

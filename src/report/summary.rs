@@ -28,7 +28,7 @@ use crate::outcome::check_outcome;
 use crate::run_dir::short_path;
 use crate::step_lines::{describe_overlap, label};
 use crate::text::{ellipsize, prefixed, strip_controls, wrap, wrap_indented};
-use crate::time::{elapsed, from_ready};
+use crate::time::{elapsed, from_ready, wall_time};
 use crate::ui::{MAX_WIDTH, Ui, paint};
 use crate::{checks, finding, load, page, series_lines};
 
@@ -198,16 +198,10 @@ fn verdict_lines(report: &Report, plan: &ScenarioPlan, width: usize) -> Vec<Stri
         ),
         Some((_, Ok(()))) | None => (finding::headline(verdict), finding::color(verdict), reason),
     };
-    let time = Ms::secs((duration_ms(report) + 500) / 1000);
+    let time = Ms::secs((wall_time(report).0 + 500) / 1000);
     let mut lines = wrap(&format!("{headline} in {time}: {reason}"), width, 3);
     lines[0] = lines[0].replacen(&headline, &color(&headline), 1);
     lines
-}
-
-/// Returns the duration of a run from its start to the end of its teardown, in milliseconds.
-pub(crate) fn duration_ms(report: &Report) -> u64 {
-    let of_networks = report.networks.values().map(duration_ms);
-    of_networks.fold(report.timings.values().sum(), u64::max)
 }
 
 /// Renders the details of one network.

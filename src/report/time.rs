@@ -2,6 +2,16 @@
 
 use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;
+use trialnet_model::verdict::Report;
+
+/// Returns the duration of a run from its start to the end of its teardown.
+#[must_use]
+pub fn wall_time(report: &Report) -> Ms {
+    // The networks of a scenario run side by side, and only their reports have timings.
+    let of_networks = report.networks.values().map(wall_time);
+    let own = report.timings.values().copied().fold(0, u64::saturating_add);
+    of_networks.fold(Ms(own), Ms::max)
+}
 
 /// Formats milliseconds relative to when the network became ready: `12.3s after ready`, `0.4s before ready`.
 #[must_use]
