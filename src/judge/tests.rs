@@ -191,6 +191,7 @@ fn plan(nodes: usize) -> Plan {
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         params: indexmap::IndexMap::new(),
+        skip: None,
         saved_from: None,
         network_name: None,
         chaos: None,

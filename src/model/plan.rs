@@ -56,6 +56,9 @@ pub struct Plan {
     pub network_name: Option<String>,
     /// A one-sentence description of the scenario.
     pub description: Option<String>,
+    /// Why test runners do not run the scenario unless they are told to; `None` if they do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skip: Option<String>,
     /// The seed of all random choices; the same seed gives the same targets. It is not secret.
     pub seed: u64,
     /// The secret behind [`Self::key_seed`], which is set when the run is launched; `None` before that, and in a plan

@@ -123,6 +123,7 @@ fn plan(actions: Vec<(&str, Action)>) -> Plan {
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         params: indexmap::IndexMap::new(),
+        skip: None,
         saved_from: None,
         network_name: None,
         chaos: None,

@@ -98,6 +98,7 @@ pub fn plan() -> Plan {
         quorum: (0..steps.len()).map(sum).collect(),
         matrix: indexmap::IndexMap::new(),
         params: indexmap::IndexMap::new(),
+        skip: None,
         saved_from: None,
         network_name: None,
         chaos: None,

@@ -21,7 +21,7 @@ pub(super) const CODES: &[Code] = &[
     ),
     (
         "run-dir/bad-plan",
-        "plan.json or verdict.json cannot be read",
+        "plan.json, verdict.json or suite.json cannot be read",
         "The file was modified or truncated. Run the scenario again.",
     ),
     (

@@ -82,6 +82,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
         quorum: Vec::new(),
         matrix: indexmap::IndexMap::new(),
         params: indexmap::IndexMap::new(),
+        skip: None,
         saved_from: None,
         network_name: None,
         chaos: None,
