@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -21,12 +21,16 @@ mod records;
 mod report;
 mod results;
 mod scale;
+mod suite;
 
 /// The CometBFT binary that the benchmarks use.
 const COMETBFT: &str = "cometbft-0.38.17";
 
 /// The read timeout of a poll for a node's height. A node that is still starting may never respond.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The limit on the repetitions of a benchmark in which each takes minutes.
+const MAX_LONG_ROUNDS: usize = 3;
 
 /// A benchmark's name, and its function, which takes the number of repetitions.
 type Benchmark = (&'static str, fn(usize, &mut Results) -> Result<(), String>);
@@ -50,6 +54,7 @@ const OPTIONAL: &[Benchmark] = &[
     ("logs", |_, results| logs::bench_throughput(results)),
     ("records", |_, results| records::bench_one_hour(results)),
     ("explore", explore::bench_time_to_find),
+    ("suite", suite::bench_against_e2e_runner),
     ("soak", kubernetes::soak),
 ];
 
@@ -96,6 +101,34 @@ pub(crate) fn run(arguments: &[&str]) -> Result<(), String> {
 /// Returns a command for the binary under test.
 fn trialnet() -> Command {
     Command::new(target_dir().join("release/trialnet"))
+}
+
+/// Runs a command, and returns its wall time in milliseconds. An exit code that is not in `exit_codes` is an error, with
+/// the command's output.
+fn run_to_end(command: &mut Command, exit_codes: &[i32]) -> Result<u64, String> {
+    let line = command::format_command(command);
+    let started_at = Instant::now();
+    let output = command
+        .output()
+        .map_err(|error| format!("could not start `{line}`: {error}"))?;
+    let elapsed = started_at.elapsed().as_millis() as u64;
+    if output.status.code().is_some_and(|code| exit_codes.contains(&code)) {
+        return Ok(elapsed);
+    }
+    let printed = String::from_utf8_lossy_owned([output.stderr, output.stdout].concat());
+    Err(format!("`{line}` failed ({}):\n{printed}", output.status))
+}
+
+/// Runs a directory of scenarios with default settings, and returns the wall time in milliseconds. Fails unless all
+/// pass, and then keeps the run directories.
+fn time_suite(binary: &Path, scenarios: &str, backend: &str) -> Result<u64, String> {
+    let to_message = |error: std::io::Error| error.to_string();
+    // In a new working directory, no round learns from the results of an earlier one.
+    let dir = tempfile::tempdir().map_err(to_message)?;
+    let mut command = Command::new(absolute(binary).map_err(to_message)?);
+    command.arg("run").arg(absolute(scenarios).map_err(to_message)?);
+    command.args(["--backend", backend]).current_dir(&dir);
+    run_to_end(&mut command, &[0]).map_err(|error| format!("{error}the results stay in {}", dir.keep().display()))
 }
 
 /// The timings of one run, in milliseconds.

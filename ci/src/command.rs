@@ -47,7 +47,8 @@ pub(crate) fn read_output(command: &mut Command) -> Result<String, String> {
     Ok(String::from_utf8_lossy_owned(output.stdout))
 }
 
-fn format_command(command: &Command) -> String {
+/// Returns the program and its arguments, separated by spaces.
+pub(crate) fn format_command(command: &Command) -> String {
     let args = std::iter::once(command.get_program()).chain(command.get_args());
     args.map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }

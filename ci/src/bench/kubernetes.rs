@@ -21,7 +21,7 @@ use crate::command::read_output;
 /// The variable that names the kubeconfig context that benchmarks may use.
 const CONTEXT: &str = "TRIALNET_TEST_CONTEXT";
 /// The value of `--backend`.
-const KUBERNETES: &str = "kubernetes";
+pub(super) const KUBERNETES: &str = "kubernetes";
 /// The scenario name. It is also a label on the run's objects, which excludes unrelated pods from the measurements.
 const NAME: &str = "bench-kubernetes";
 /// The URL-encoded label selector for the run's objects.
@@ -160,7 +160,7 @@ fn require_cluster() -> Result<(), String> {
 }
 
 /// Connects to the cluster. An unavailable cluster is an error if [`CONTEXT`] is set, and `None` otherwise.
-fn connect() -> Result<Option<ApiProxy>, String> {
+pub(super) fn connect() -> Result<Option<ApiProxy>, String> {
     match require_cluster().and_then(|()| ApiProxy::open()) {
         Ok(api) => Ok(Some(api)),
         Err(reason) if std::env::var_os(CONTEXT).is_some() => Err(reason),
@@ -176,7 +176,7 @@ fn with_bench_name(text: &str) -> String {
 }
 
 /// Access to the API server through a `kubectl proxy`, which is killed on drop.
-struct ApiProxy {
+pub(super) struct ApiProxy {
     proxy: Child,
     address: SocketAddr,
 }
@@ -292,18 +292,18 @@ impl ApiProxy {
     /// Starts and removes the network of a scenario with this many `nodes`, with trialnet and kubectl in turn.
     fn compare(&self, text: &str, nodes: usize, repeats: usize) -> Result<Comparison, String> {
         let text = with_bench_name(text);
-        self.wait_until_idle()?;
+        self.wait_until_idle(NAME)?;
         // This run also loads the images. It waits while the objects and the agents' memory are read.
         let (objects, agent_mb) = self.capture_objects(&format!("{text}[[steps]]\nwait = \"20s\"\n"))?;
         let mut runs = Vec::new();
         for _ in 0..repeats {
-            self.wait_until_idle()?;
+            self.wait_until_idle(NAME)?;
             let (start, teardown) = bare_apply(self, &objects, nodes)?;
-            self.wait_until_idle()?;
+            self.wait_until_idle(NAME)?;
             let ours = measure(&text, KUBERNETES)?;
             runs.push([ours.height_1, start, ours.teardown, teardown]);
         }
-        self.wait_until_idle()?;
+        self.wait_until_idle(NAME)?;
         let column = |index: usize| median(runs.iter().map(|run| run[index])) as f64;
         Ok(Comparison {
             start: [0, 1].map(column),
@@ -312,9 +312,9 @@ impl ApiProxy {
         })
     }
 
-    /// Waits until the namespace and the volumes of the previous measurement are gone.
-    fn wait_until_idle(&self) -> Result<(), String> {
-        let is_gone = |path: &str| http_get(self.address, path, TIMEOUT).is_some_and(|list| !list.contains(NAME));
+    /// Waits until the namespaces and the volumes of the scenarios whose names contain `name` are gone.
+    pub(super) fn wait_until_idle(&self, name: &str) -> Result<(), String> {
+        let is_gone = |path: &str| http_get(self.address, path, TIMEOUT).is_some_and(|list| !list.contains(name));
         poll_until(TIMEOUT, "an idle cluster", || {
             std::thread::sleep(Duration::from_millis(300));
             (is_gone("/api/v1/namespaces") && is_gone("/api/v1/persistentvolumes")).then_some(())
