@@ -1,5 +1,6 @@
 //! The command line. Each submodule defines one command's arguments and the function that runs the command.
 
+mod catalog;
 mod chain;
 mod context;
 mod doctor;
@@ -14,6 +15,8 @@ mod image;
 mod judge;
 mod list;
 mod logs;
+mod merge;
+mod name_filter;
 mod options;
 pub mod plan;
 mod ps;
@@ -23,8 +26,8 @@ pub mod render;
 mod report;
 mod run;
 pub(crate) mod scenarios;
+mod selection;
 mod session;
-mod shard;
 mod shrink;
 mod status;
 mod validate;
@@ -86,6 +89,7 @@ pub(crate) async fn run(cli: Cli, ui: &Ui, exe: &Path, cancel: &Cancel) -> u8 {
         Command::Explain(args) => explain::run(args, ui),
         Command::Judge(args) => judge::run(args, ui),
         Command::Report(args) => Box::pin(report::run(args, context)).await,
+        Command::Merge(args) => merge::run(args, ui),
         Command::Explore(args) => Box::pin(explore::run(args, context)).await,
         Command::Shrink(args) => Box::pin(shrink::run(args, context)).await,
         Command::Doctor(args) => Box::pin(doctor::run(args, context)).await,
@@ -116,7 +120,7 @@ pub(crate) enum Command {
     /// Work with chain definitions.
     #[command(subcommand)]
     Chain(chain::ChainCommand),
-    /// List the scenarios in files and directories.
+    /// List the scenarios that `run` would select.
     List(list::ListArgs),
     /// List the faults that a backend supports.
     Faults(faults::FaultsArgs),
@@ -146,6 +150,10 @@ pub(crate) enum Command {
     Judge(judge::JudgeArgs),
     /// Write or serve the HTML report of a run, or compare several runs.
     Report(report::ReportArgs),
+    /// Merge the results of a suite's shards into one report.
+    ///
+    /// The exit code is that of the whole suite, and at best 102 if a shard is missing or did not finish.
+    Merge(merge::MergeArgs),
     /// Search for bugs with generated configurations and faults.
     ///
     /// Each failure is shrunk to a small scenario.

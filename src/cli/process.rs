@@ -100,7 +100,7 @@ pub(crate) fn run_cli(args: &[OsString]) -> ExitCode {
     };
     let options = args.iter().take_while(|arg| *arg != "--");
     if options.clone().any(|arg| arg == "--json") && !ui.has_printed_json() {
-        print_json_without_result(&ui, code, options.clone().any(|arg| arg == "run"));
+        print_json_without_result(&ui, code, options.clone().any(|arg| arg == "run" || arg == "merge"));
     }
     check_output(&ui, code).into()
 }
@@ -111,6 +111,7 @@ fn print_json_without_result(ui: &Ui, exit_code: u8, is_run: bool) {
     if is_run {
         document["runs"] = json!([]);
         document["not_run"] = json!([]);
+        document["skipped"] = json!([]);
     }
     ui.json(&format!("{document:#}"));
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use itertools::Itertools;
 use quick_junit::{NonSuccessKind, Report as Document, SerializeError, TestCase, TestCaseStatus, TestRerun, TestSuite};
-use trialnet_model::ScenarioPlan;
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, StepReport, Verdict};
+use trialnet_model::{Ms, ScenarioPlan};
 
 use crate::describe::step_result;
 use crate::finding;
@@ -29,9 +29,10 @@ const CLASS_CASES: [(&str, &[Class]); 5] = [
     ("infrastructure", &[Class::Infrastructure, Class::Interrupted]),
 ];
 
-/// Renders test suites as XML.
-pub(crate) fn xml(suites: impl IntoIterator<Item = TestSuite>) -> Result<String, SerializeError> {
+/// Renders test suites as XML. `time` is the wall time of all of them, which may have run concurrently.
+pub(crate) fn xml(suites: impl IntoIterator<Item = TestSuite>, time: Ms) -> Result<String, SerializeError> {
     let mut document = Document::new("trialnet");
+    document.set_time(time.duration());
     document.add_test_suites(suites);
     Ok(document.to_string()?.replace(is_forbidden_in_xml, "\u{FFFD}"))
 }
@@ -51,15 +52,18 @@ pub(crate) fn suites(plan: &ScenarioPlan, report: &Report) -> Vec<TestSuite> {
     let Some(outcome) = plan.outcome() else {
         return suites;
     };
+    let mut time = None;
     let status = match check_outcome(plan, report) {
         Ok(()) => {
             suites = vec![empty_suite(report)];
+            time = suites[0].time;
             TestCaseStatus::success()
         }
         Err(mismatch) => non_success(effective_verdict(plan, report), "outcome", &mismatch.to_string()),
     };
     let mut case = TestCase::new(format!("outcome: {}", outcome.verdict), status);
     case.set_classname(report.scenario.as_str());
+    case.time = time;
     suites[0].add_test_case(case);
     suites
 }
@@ -86,6 +90,15 @@ pub(crate) fn suite_without_report(scenario: &str, error: Option<&str>) -> TestS
         || skipped("not run"),
         |error| non_success(Class::Infrastructure, "not run", error),
     );
+    suite_with_status(scenario, status)
+}
+
+/// Returns the suite of a run that its scenario skips for this `reason`.
+pub(crate) fn skipped_suite(scenario: &str, reason: &str) -> TestSuite {
+    suite_with_status(scenario, skipped(&strip_controls(reason)))
+}
+
+fn suite_with_status(scenario: &str, status: TestCaseStatus) -> TestSuite {
     let mut case = TestCase::new("verdict", status);
     case.set_classname(scenario);
     let mut suite = TestSuite::new(scenario);
@@ -129,7 +142,13 @@ fn suite(report: &Report) -> TestSuite {
         let status = findings_status(report, &findings.collect_vec());
         // Expectations normally belong to a step, so their case appears only if it has findings.
         if status.is_some() || classes != [Class::ExpectationFailed] {
-            suite.add_test_case(case(name, status.unwrap_or_else(TestCaseStatus::success)));
+            let mut case = case(name, status.unwrap_or_else(TestCaseStatus::success));
+            // Some CI services ignore the time of a suite, and add up those of its cases.
+            if classes.contains(&Class::Infrastructure) {
+                let of_steps = suite.test_cases.iter().filter_map(|step| step.time);
+                case.time = Some(of_steps.fold(wall_time(report).duration(), Duration::saturating_sub));
+            }
+            suite.add_test_case(case);
         }
     }
     for invariant in &report.disabled_invariants {
@@ -200,7 +219,7 @@ mod tests {
     #[test]
     fn renders_every_verdict() {
         let reports = sample::every_verdict();
-        insta::assert_snapshot!(xml(reports.iter().map(suite)).unwrap());
+        insta::assert_snapshot!(xml(reports.iter().map(suite), Ms::secs(20)).unwrap());
     }
 
     #[test]
@@ -239,7 +258,7 @@ mod tests {
             for finding in &mut report.findings {
                 finding.observed.extend(forbidden);
             }
-            assert!(!xml([suite(&report)]).unwrap().contains(forbidden));
+            assert!(!xml([suite(&report)], Ms(0)).unwrap().contains(forbidden));
         }
     }
 }

@@ -47,7 +47,7 @@ pub enum RunDirError {
     /// The directory has no `plan.json`.
     #[error("{} contains no {PLAN}", .0.display())]
     NoPlan(PathBuf),
-    /// `plan.json` or `verdict.json` is invalid.
+    /// `plan.json`, `verdict.json` or `suite.json` is invalid.
     #[error("{} is invalid", .path.display())]
     BadPlan {
         /// The path of the rejected file.

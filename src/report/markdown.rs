@@ -1,7 +1,7 @@
 //! The verdicts of several runs as a Markdown table, for the summary of a CI job.
 
 use crate::finding;
-use crate::suite::{RunResult, Status};
+use crate::suite::{RunResult, Status, Suite};
 use crate::ui::printable;
 
 /// The header of the table, which precedes the first [`row`].
@@ -29,6 +29,24 @@ pub fn row(result: &RunResult) -> String {
         result.describe_verdict(),
         report.seed
     )
+}
+
+/// Returns the lines for the runs of a suite that have no result, each with its reason and its newline.
+#[must_use]
+pub fn rows_without_result(suite: &Suite) -> String {
+    let mut rows = Vec::new();
+    for run in &suite.not_run {
+        let error = run.error.as_deref().map(as_code).unwrap_or_default();
+        rows.push(format!("| ⚠️ not run | {} |  | {error} |\n", as_code(&run.name)));
+    }
+    for run in suite.skipped() {
+        rows.push(format!(
+            "| ⏭️ skipped | {} |  | {} |\n",
+            as_code(run.name),
+            as_code(run.reason)
+        ));
+    }
+    rows.concat()
 }
 
 /// Formats text as a code span in a table cell, so that a node's output cannot add markup.

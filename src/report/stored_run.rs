@@ -238,14 +238,14 @@ fn read_plan(run_dir: &Path) -> Result<ScenarioPlan, RunDirError> {
     Ok(plan)
 }
 
-/// Parses a document that consists of plans, which migrate themselves.
-fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ReadError> {
+/// Parses a document that needs no migration, such as one that consists of plans, which migrate themselves.
+pub(crate) fn parse_document<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ReadError> {
     Format::of_document(bytes)?;
     Ok(json::parse(bytes)?)
 }
 
 /// Reads a JSON file; `None` if it does not exist.
-fn read_json<T>(path: &Path, parse: fn(&[u8]) -> Result<T, ReadError>) -> Result<Option<T>, RunDirError> {
+pub(crate) fn read_json<T>(path: &Path, parse: fn(&[u8]) -> Result<T, ReadError>) -> Result<Option<T>, RunDirError> {
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),

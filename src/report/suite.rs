@@ -1,16 +1,26 @@
 //! The results of several runs: a line for each, the failures in full, one JUnit file and one index page.
 
+mod merge;
+mod shard;
+mod stored;
+mod totals;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io::Error;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 use trialnet_model::duration::format_seconds;
+use trialnet_model::plan::secrets;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{Ms, ScenarioPlan, count};
+use trialnet_model::{ScenarioPlan, count};
 
+pub use self::merge::{MergeError, Shards};
+pub use self::shard::Shard;
+pub use self::stored::{FailedRun, MANIFEST, NotRun, SelectedRun, SuiteEnd, read_failed_runs};
 use crate::layout::JUNIT;
 use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
 use crate::run_dir::{short_path, write_atomically};
@@ -19,7 +29,7 @@ use crate::text::{prefixed, wrap};
 use crate::time::wall_time;
 use crate::ui::annotation::Annotation;
 use crate::ui::paint;
-use crate::{finding, junit, page};
+use crate::{exit, finding, junit, page};
 
 /// The name of the index page in the directory of a suite.
 pub const INDEX: &str = "index.html";
@@ -35,6 +45,13 @@ pub struct Attempt {
     pub dir: PathBuf,
     /// Its verdict and evidence.
     pub report: Report,
+}
+
+impl Attempt {
+    /// Returns the name of the run directory within that of the suite.
+    fn dir_name(&self) -> String {
+        self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
 }
 
 /// The result of a run, after any retries.
@@ -212,6 +229,7 @@ impl RunResult {
             "status": self.status(),
             "result": self.describe_verdict(),
             "message": self.message(),
+            "wall_time_ms": wall_time(&self.last.report),
             "dir": self.last.dir.to_string_lossy(),
             "retried": self.retried.iter().map(attempt).collect_vec(),
             "report": self.last.report,
@@ -219,27 +237,89 @@ impl RunResult {
     }
 }
 
-/// The runs of one command, in the order in which they ended.
-#[derive(Debug)]
+/// The runs of one command.
+#[derive(Debug, Default)]
 pub struct Suite {
     /// The directory that has the run directories, the JUnit file and the index page.
     pub dir: PathBuf,
+    /// The part of the selected runs that this command has; `None` for all.
+    pub shard: Option<Shard>,
+    /// The selected runs of all shards.
+    pub selected: Vec<SelectedRun>,
     /// The runs that have ended.
     pub results: Vec<RunResult>,
     /// The runs that were selected, but have no result.
     pub not_run: Vec<NotRun>,
+    /// `None` until the suite [has finished](Self::finish).
+    pub end: Option<SuiteEnd>,
 }
 
-/// A run without a report.
-#[derive(Clone, Debug, Serialize)]
-pub struct NotRun {
-    /// The run's name, as in [`RunResult::name`].
-    pub name: String,
-    /// The error that prevented a report; `None` if the suite ended before the run's turn.
-    pub error: Option<String>,
+/// A run whose scenario has a `skip`.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Skipped<'a> {
+    /// See [`SelectedRun::name`].
+    pub name: &'a str,
+    /// The scenario file.
+    pub file: &'a str,
+    /// The value of `skip`.
+    pub reason: &'a str,
 }
 
 impl Suite {
+    /// Returns the selected runs of this shard.
+    fn own_runs(&self) -> impl Iterator<Item = &SelectedRun> {
+        let runs = self.selected.iter();
+        runs.filter(|run| self.shard.is_none_or(|shard| shard.number == run.shard))
+    }
+
+    /// Returns the skipped runs of this shard.
+    #[must_use]
+    pub fn skipped(&self) -> Vec<Skipped<'_>> {
+        let mut skipped = Vec::new();
+        for SelectedRun { name, file, skip, .. } in self.own_runs() {
+            if let Some(reason) = skip {
+                skipped.push(Skipped { name, file, reason });
+            }
+        }
+        skipped
+    }
+
+    /// Ends the suite, and puts its results in the order of the selection.
+    pub fn finish(&mut self, mut end: SuiteEnd) {
+        // One shard may have nothing to run, but a suite whose runs are all skipped has not passed.
+        if self.selected.iter().all(|run| run.skip.is_some()) {
+            end.exit_code = exit::worst([end.exit_code, exit::NOTHING_SELECTED]);
+        }
+        self.end = Some(end);
+        self.not_run = secrets::current().mask_value(std::mem::take(&mut self.not_run));
+        let runs = self
+            .selected
+            .iter()
+            .map(|run| (Path::new(&run.file), run.name.as_str()));
+        let positions: BTreeMap<_, usize> = runs.zip(0..).collect();
+        self.results.sort_by_cached_key(|result| {
+            let run = (result.file.as_path(), result.last.report.scenario.as_str());
+            positions.get(&run).copied()
+        });
+    }
+
+    /// Returns the exit code of a suite that has finished.
+    #[must_use]
+    pub fn exit_code(&self) -> u8 {
+        self.end.map_or(exit::INCONCLUSIVE, |end| end.exit_code)
+    }
+
+    /// Returns the document that `--json` prints.
+    #[must_use]
+    pub fn to_json(&self, exit_code: u8) -> Value {
+        json!({
+            "exit_code": exit_code,
+            "runs": self.results.iter().map(RunResult::to_json).collect_vec(),
+            "not_run": self.not_run,
+            "skipped": self.skipped(),
+        })
+    }
+
     /// Renders the runs that did not succeed, each with its cause. A repeated scenario is shown once.
     #[must_use]
     pub fn format_failures(&self, layout: Layout) -> Vec<String> {
@@ -247,9 +327,9 @@ impl Suite {
         let failures = failures
             .unique_by(|result| (&result.file, result.plan.name()))
             .collect_vec();
-        // Besides the failures, the screen has a line for each attempt, and the totals.
+        // Besides the failures, the screen has a line for each attempt and each skipped run, and the totals.
         let attempts: usize = self.results.iter().map(|result| 1 + result.retried.len()).sum();
-        let share = SCREEN_LINES.saturating_sub(attempts + 3) / failures.len().max(1);
+        let share = SCREEN_LINES.saturating_sub(attempts + self.skipped().len() + 4) / failures.len().max(1);
         let lines = layout.lines.map(|_| share.max(MIN_FAILURE_LINES) - 3);
         let layout = Layout { lines, ..layout };
         let section = |result: &&RunResult| {
@@ -268,45 +348,14 @@ impl Suite {
         failures.iter().map(section).collect()
     }
 
-    /// Renders the number of runs of each status, and the paths of the JUnit file and the index page.
-    #[must_use]
-    pub fn format_totals(&self, elapsed: Duration, width: usize) -> String {
-        let (headline, color): (_, fn(&str) -> String) = match self.worst_status() {
-            Status::Failed => ("FAILED", paint::bad),
-            Status::Error => ("NOT PASSED", paint::warn),
-            _ => ("PASSED", paint::good),
-        };
-        let time = Ms::secs(elapsed.as_secs());
-        let totals = wrap(&format!("{headline} in {time}: {}", self.count_statuses()), width, 3).join("\n");
-        let dir = short_path(&self.dir);
-        format!(
-            "{}\njunit   {}\nreport  {}",
-            totals.replacen(headline, &color(headline), 1),
-            dir.join(JUNIT).display(),
-            dir.join(INDEX).display()
-        )
-    }
-
-    fn worst_status(&self) -> Status {
-        let incomplete = (!self.not_run.is_empty()).then_some(Status::Error);
-        let statuses = self.results.iter().map(RunResult::status).chain(incomplete);
-        statuses.max().unwrap_or(Status::Passed)
-    }
-
-    fn count_statuses(&self) -> String {
-        let statuses = self.results.iter().map(RunResult::status).sorted().dedup_with_count();
-        let not_run = (!self.not_run.is_empty()).then(|| format!("{} not run", self.not_run.len()));
-        let counts = statuses.map(|(runs, status)| status.describe_count(runs));
-        counts.chain(not_run).join(", ")
-    }
-
-    /// Writes the JUnit file and the index page to the suite's directory.
+    /// Writes the JUnit file, the index page and `suite.json` to the suite's directory.
     ///
     /// # Errors
     /// On an I/O error.
     pub fn write_reports(&self) -> std::io::Result<()> {
         write_atomically(&self.dir.join(JUNIT), self.junit().map_err(Error::other)?.as_bytes())?;
-        write_atomically(&self.dir.join(INDEX), self.index().as_bytes())
+        write_atomically(&self.dir.join(INDEX), self.index().as_bytes())?;
+        self.write_manifest()
     }
 
     fn junit(&self) -> Result<String, quick_junit::SerializeError> {
@@ -329,15 +378,15 @@ impl Suite {
             .not_run
             .iter()
             .map(|run| junit::suite_without_report(&run.name, run.error.as_deref()));
-        junit::xml(self.results.iter().flat_map(of_result).chain(not_run))
+        let skipped = self.skipped().into_iter();
+        let skipped = skipped.map(|run| junit::skipped_suite(run.name, run.reason));
+        let suites = self.results.iter().flat_map(of_result).chain(not_run).chain(skipped);
+        junit::xml(suites, self.end.unwrap_or_default().wall_time)
     }
 
     fn index(&self) -> String {
-        // Run directories are named after scenarios, so a link needs no escaping.
-        let link = |attempt: &Attempt| {
-            let dir = attempt.dir.file_name().map_or(Path::new(""), Path::new);
-            dir.join(page::FILE).to_string_lossy().into_owned()
-        };
+        // Run directories are named after scenarios, so a link needs no escaping. The dot keeps any name a path.
+        let link = |attempt: &Attempt| format!("./{}/{}", attempt.dir_name(), page::FILE);
         let row = |result: &RunResult| {
             json!({
                 "name": result.name,
@@ -350,12 +399,16 @@ impl Suite {
                 "retried": result.retried.iter().map(link).collect_vec(),
             })
         };
-        let worst_first = (self.results.iter()).sorted_by_key(|result| std::cmp::Reverse(result.status()));
+        let results = self.results.iter();
+        let worst_first = results.sorted_by_key(|result| Reverse((result.status(), wall_time(&result.last.report))));
         let context = json!({
-            "status": self.worst_status(),
+            "headline": self.headline().0,
+            "shard": self.shard,
+            "time": self.rounded_wall_time().to_string(),
             "totals": self.count_statuses(),
             "runs": worst_first.map(row).collect_vec(),
             "not_run": self.not_run,
+            "skipped": self.skipped(),
         });
         crate::html::render(&self.count_statuses(), include_str!("html/suite.html"), &context, None)
     }
@@ -363,7 +416,7 @@ impl Suite {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use trialnet_model::Outcome;
+    use trialnet_model::{Ms, Outcome};
     use trialnet_samples::run as sample;
 
     use super::*;
@@ -436,9 +489,10 @@ pub(crate) mod tests {
             dir: "out".into(),
             results: vec![result(sample::passed())],
             not_run: vec![NotRun { name, error }],
+            ..Suite::default()
         };
         assert!(suite.junit().unwrap().contains(r#"<error message="the disk is full""#));
-        assert!(suite.format_totals(Duration::ZERO, 80).contains("NOT PASSED"));
+        assert!(suite.format_totals(80).contains("NOT PASSED"));
     }
 
     #[test]
@@ -454,13 +508,17 @@ pub(crate) mod tests {
                 flaky,
                 result(with_verdict(Verdict::LivenessFailed)),
             ],
-            not_run: Vec::new(),
+            end: Some(SuiteEnd {
+                exit_code: exit::SCENARIO_FAILED,
+                wall_time: Ms::secs(75),
+            }),
+            ..Suite::default()
         };
         let lines = suite.results.iter().zip(1..);
         let lines = lines.map(|(result, number)| result.format_line(&format!("{number}/4"), 80));
         let mut parts = lines
             .chain(suite.format_failures(Layout::brief(&trialnet_testutil::capture(Ui::with_streams).0)))
-            .chain([suite.format_totals(Duration::from_secs(75), 80)]);
+            .chain([suite.format_totals(80)]);
         insta::assert_snapshot!(anstream::adapter::strip_str(&parts.join("\n")).to_string());
 
         let xml = suite.junit().unwrap();
@@ -470,6 +528,6 @@ pub(crate) mod tests {
         );
         assert!(xml.contains("<flakyError ") && xml.contains("passed on attempt 2 (infra/binary-not-found)"));
         let index = suite.index().replace("&#x2f;", "/");
-        assert!(index.contains(r#"href="kill-one-2/report.html""#), "{index}");
+        assert!(index.contains(r#"href="./kill-one-2/report.html""#), "{index}");
     }
 }

@@ -139,9 +139,7 @@ pub(crate) fn build_plan<'a>(
         source,
         options,
     )?);
-    if !suffix.is_empty() {
-        plan.rename(&format!("{}-{suffix}", plan.name()));
-    }
+    plan.rename(&raw::run_name(plan.name(), &suffix));
     for network in plan.networks_mut() {
         network.matrix.clone_from(&values);
     }

@@ -9,7 +9,7 @@ pub(crate) mod listing;
 pub(crate) mod merge;
 mod outcome;
 pub(crate) mod params;
-mod substitute;
+pub(crate) mod substitute;
 #[cfg(test)]
 mod tests;
 

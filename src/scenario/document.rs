@@ -57,7 +57,12 @@ impl Document {
         let text = standalone::text_of_run(text, plan, chains).unwrap_or_else(|| text.to_owned());
         // The relative path of the schema would be wrong in another file.
         let lines = text.split_inclusive('\n').filter(|line| !line.starts_with("#:schema"));
-        lines.collect::<String>().parse()
+        let mut document: Self = lines.collect::<String>().parse()?;
+        // A derived scenario is meant to be run.
+        if document.tables.contains_key("skip") {
+            document.remove(&["skip"]);
+        }
+        Ok(document)
     }
 
     /// Validates the scenario and returns its plan. `name` is the file name shown in diagnostics.

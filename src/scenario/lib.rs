@@ -22,6 +22,7 @@ mod fault_type;
 mod load;
 mod names;
 mod options;
+mod outline;
 mod paths;
 mod raw;
 mod source;
@@ -38,13 +39,13 @@ pub use diag::{Diagnostics, Problem, RenderStyle, Severity, did_you_mean};
 pub use document::standalone::text_of_run;
 pub use editor_schema::editor_schema;
 pub use fault_type::FaultType;
-pub use load::{Inputs, load, load_all, load_all_text, load_file_with, load_text_with, single_run};
+pub use load::{Inputs, load, load_all, load_all_text, load_file_text, load_file_with, load_text_with, single_run};
 pub use options::Options;
+pub use outline::{RunOutline, outline};
 pub use source::read_source;
-pub use suite::incomplete_bases;
+pub use suite::find_bases;
 use trialnet_chain::ChainSet;
 
-use crate::compose::Paths;
 use crate::raw::Table as _;
 use crate::source::Source;
 
@@ -73,22 +74,6 @@ pub fn is_definition(file: &Path, text: &str) -> bool {
     (root.contains_key("components") || root.contains_key("extends") && root.contains_key("format"))
         && !is_scenario(text)
         && !bases.iter().any(|(_, text)| is_scenario(text))
-}
-
-/// Returns the names of the runs of `file`, whose content is `text`, if it has a readable `[matrix]`. Does no other
-/// validation.
-#[must_use]
-pub fn run_names(file: &Path, text: &str) -> Vec<String> {
-    let mut problems = Vec::new();
-    let source = Source::new(&file.display().to_string(), text);
-    let Some(root) = compose::read_document(&source, &Assignments::new(), Paths::AsWritten, &mut problems) else {
-        return Vec::new();
-    };
-    let name = root.get("name").and_then(|name| name.get_ref().as_str());
-    let name = name.unwrap_or_default().to_owned();
-    let cases = raw::cases(root, None, &mut problems);
-    let named = cases.iter().filter(|case| !case.suffix.is_empty());
-    named.map(|case| format!("{name}-{}", case.suffix)).collect()
 }
 
 /// Returns the JSON Schema of a scenario after its base files and its parameters have been applied.

@@ -65,7 +65,21 @@ pub fn load_all(path: &Path, options: &Options) -> Result<Vec<LoadedScenario>, D
 pub fn load_file_with(path: &Path, inputs: &Inputs, options: &Options) -> Result<Vec<LoadedScenario>, Diagnostics> {
     let name = path.display().to_string();
     let text = read_source(path).map_err(|reason| reject_file(&name, &reason))?;
-    load_source(&Source::new(&name, &text), Paths::Absolute, inputs, options)
+    load_file_text(path, &text, inputs, options)
+}
+
+/// Like [`load_file_with`], for a file whose `text` has been read with [`read_source`].
+///
+/// # Errors
+/// All problems in all runs, and in the cluster file.
+pub fn load_file_text(
+    path: &Path,
+    text: &str,
+    inputs: &Inputs,
+    options: &Options,
+) -> Result<Vec<LoadedScenario>, Diagnostics> {
+    let source = Source::new(&path.display().to_string(), text);
+    load_source(&source, Paths::Absolute, inputs, options)
 }
 
 /// Validates the text of a scenario. Returns its single run, or one run per `[matrix]` combination. `name` is the file

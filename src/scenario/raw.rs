@@ -33,7 +33,7 @@ pub(crate) use self::differing::add_differing_groups;
 pub(crate) use self::expect::*;
 pub(crate) use self::explore::*;
 pub(crate) use self::groups::{add_default_roles, expand_validators};
-pub(crate) use self::matrix::{Case, Matrix, cases};
+pub(crate) use self::matrix::{Case, Matrix, cases, run_name};
 pub(crate) use self::network::*;
 pub(crate) use self::networks::{NamedNetwork, split_networks};
 pub(crate) use self::objects::*;
@@ -62,6 +62,11 @@ tables! {
         format: u64,
         /// One-sentence description of the scenario.
         description: String,
+        /// Labels by which `--tag` and `--skip-tag` select scenarios. Each is written like a `name`.
+        tags: Vec<At<String>>,
+        /// The reason not to run this scenario. It is reported as skipped, unless `--run-skipped` is given or the
+        /// reason is empty.
+        skip: String,
         /// Path of a base scenario. Tables are merged key by key, and any other value, including `steps`, replaces the
         /// inherited one.
         extends: String,

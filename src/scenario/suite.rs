@@ -1,5 +1,7 @@
 //! Finds the base files that a suite does not run by themselves.
 //!
+//! A valid base is a test of its own only if it has steps or a chaos schedule.
+//!
 //! An invalid base is only incomplete if a scenario that extends it inherits every part that has an error, because the
 //! validation of that scenario then decides about those parts. An error in a part that it replaces would go unnoticed.
 
@@ -17,10 +19,10 @@ use crate::diag::Span;
 use crate::source::Source;
 use crate::{Diagnostics, Options, Severity, load_all_text, raw};
 
-/// Returns the canonical paths of the files that the scenario in `file` extends and completes, and of those that its
-/// services extend. A base with a `name`, or one that is valid by itself, is not among them.
+/// Returns the canonical paths of the files that the scenario in `file` and its services extend, and that are not tests:
+/// those that test nothing, and those without a `name` that the scenario completes.
 #[must_use]
-pub fn incomplete_bases(file: &Path, chains: &'static ChainSet) -> Vec<PathBuf> {
+pub fn find_bases(file: &Path, chains: &'static ChainSet) -> Vec<PathBuf> {
     let name = file.display().to_string();
     let source = Source::new(&name, &text::read(file, MAX_TOML).unwrap_or_default());
     let Some(root) = read_scenario(&source, &mut Vec::new()) else {
@@ -38,13 +40,32 @@ pub fn incomplete_bases(file: &Path, chains: &'static ChainSet) -> Vec<PathBuf> 
         root,
         chains,
     };
-    for (name, text) in lineage.iter().skip(1) {
-        let has_name = raw::parse_document(text, &mut Vec::new()).is_some_and(|keys| keys.contains_key("name"));
-        if !has_name && extension.completes(name, text) {
+    let mut has_steps = false;
+    for (name, text) in lineage.iter().skip(1).rev() {
+        let keys = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
+        // A base inherits the steps of its own bases.
+        has_steps |= keys.contains_key("steps");
+        let is_base = match extension.check_base(name, text) {
+            Base::Valid { has_chaos } => !has_steps && !has_chaos,
+            Base::Incomplete => !keys.contains_key("name"),
+            Base::Invalid => false,
+        };
+        if is_base {
             bases.push(name.into());
         }
     }
     bases.iter().filter_map(|base| base.canonicalize().ok()).collect()
+}
+
+/// The result of validating a base file by itself.
+enum Base {
+    /// It is valid on at least one backend.
+    Valid {
+        has_chaos: bool,
+    },
+    /// It is invalid on every backend, but on one of them only incomplete.
+    Incomplete,
+    Invalid,
 }
 
 /// A scenario that is merged with its base files.
@@ -55,8 +76,7 @@ struct Extension<'a> {
 }
 
 impl Extension<'_> {
-    /// Returns whether the base file `name` is invalid on every backend, but on one of them only incomplete.
-    fn completes(&self, name: &str, text: &str) -> bool {
+    fn check_base(&self, name: &str, text: &str) -> Base {
         let mut is_incomplete = false;
         for backend in BackendKind::selectable() {
             let options = Options {
@@ -65,11 +85,15 @@ impl Extension<'_> {
                 chains: self.chains,
             };
             match load_all_text(name, text, &options) {
-                Ok(_) => return false,
+                Ok(runs) => {
+                    let mut networks = runs.iter().flat_map(|run| run.plan.networks());
+                    let has_chaos = networks.any(|plan| plan.chaos.is_some());
+                    return Base::Valid { has_chaos };
+                }
                 Err(diagnostics) => is_incomplete |= self.inherits_all(&diagnostics, &options),
             }
         }
-        is_incomplete
+        if is_incomplete { Base::Incomplete } else { Base::Invalid }
     }
 
     /// Returns whether the scenario has each part of a base that has an error.

@@ -32,6 +32,7 @@ mod output;
 mod regions;
 mod scenario;
 mod secrets;
+mod selection;
 mod session;
 mod smoke;
 mod stopping;

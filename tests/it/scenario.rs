@@ -427,7 +427,8 @@ fn a_matrix_gives_a_run_for_each_combination() {
         ]
     );
     let names: Vec<String> = plans.iter().map(|plan| plan.scenario.clone()).collect();
-    assert_eq!(trialnet_scenario::run_names(Path::new("matrix.toml"), &text), names);
+    let outlined = trialnet_scenario::outline(Path::new("matrix.toml"), &text, &[].into(), None).unwrap();
+    assert_eq!(Vec::from_iter(outlined.into_iter().map(|run| run.name)), names);
     // An explicit seed replaces the seeds of the matrix.
     let seeded: Vec<String> = matrix_plans(&text, Some(5))
         .iter()

@@ -7,21 +7,32 @@ use std::path::{Path, PathBuf};
 use fs_err as fs;
 use itertools::Itertools;
 use trialnet_model::files::text::{self, MAX_TOML};
+use trialnet_report::{layout, suite};
 
 /// The files that command-line paths stand for.
 #[derive(Debug, Default)]
 pub struct Selection {
     /// The files to run, sorted by path within each directory and without duplicates. Some may be invalid.
     pub files: Vec<PathBuf>,
-    /// The TOML files and the links that are not run, each with the reason, such as "a chain definition".
+    /// The TOML files, directories and links that are not run, each with the reason, such as "a chain definition".
     pub skipped: Vec<(PathBuf, &'static str)>,
     /// The canonical paths of the directories that have been searched.
     searched: BTreeSet<PathBuf>,
 }
 
+/// The directories that trialnet writes, which contain copies of scenarios or the nodes' TOML files: the files by which
+/// each is recognized, and its description.
+const OUTPUT_DIRS: [(&[&str], &str); 4] = [
+    (&[layout::PLAN, layout::RECORDS], "a run directory"),
+    (&[suite::MANIFEST, suite::INDEX], "the results of a suite"),
+    (&["results.jsonl", "base.toml"], "an exploration"),
+    (&["homes/state.json"], "a state directory"),
+];
+
 /// Selects the given files and every `*.toml` under the given directories, following links. Hidden entries and caches
-/// (marked by `CACHEDIR.TAG`, like Cargo's `target`) are not searched. Chain definitions and cluster files are skipped
-/// unless given explicitly, and so is an incomplete base that another of the files extends.
+/// (marked by `CACHEDIR.TAG`, like Cargo's `target`) are not searched. Chain definitions, cluster files and the
+/// directories that trialnet has written are skipped unless given explicitly. A file that is only the base of another
+/// of the files is always skipped.
 ///
 /// # Errors
 /// If a path does not exist, or a directory cannot be read.
@@ -41,11 +52,11 @@ pub fn select(paths: &[PathBuf]) -> Result<Selection> {
     // A pipe can be read only once.
     let regular = files.iter().filter(|file| file.is_file());
     let bases: BTreeSet<PathBuf> = regular
-        .flat_map(|file| trialnet_scenario::incomplete_bases(file, trialnet_chains::Registry::current()))
+        .flat_map(|file| trialnet_scenario::find_bases(file, trialnet_chains::Registry::current()))
         .collect();
     for file in files.into_iter().unique() {
         if file.canonicalize().is_ok_and(|real| bases.contains(&real)) {
-            selection.skipped.push((file, "an incomplete base of another file"));
+            selection.skipped.push((file, "a base of another file"));
         } else {
             selection.files.push(file);
         }
@@ -74,7 +85,10 @@ impl Selection {
             match fs::canonicalize(&path) {
                 Ok(real) if real_dir.starts_with(&real) => self.skipped.push((path, "a link to a directory above it")),
                 Ok(real) if real.join("CACHEDIR.TAG").exists() => {}
-                Ok(real) if real.is_dir() => self.search(&path)?,
+                Ok(real) if real.is_dir() => match describe_output_dir(&real) {
+                    Some(description) => self.skipped.push((path, description)),
+                    None => self.search(&path)?,
+                },
                 _ if is_toml => self.add_file(path)?,
                 Ok(_) => {}
                 Err(_) if entry.file_type()?.is_symlink() => self.skipped.push((path, "a broken link")),
@@ -101,6 +115,13 @@ impl Selection {
         }
         Ok(())
     }
+}
+
+/// Returns the description of a directory that trialnet has written; `None` for any other.
+fn describe_output_dir(dir: &Path) -> Option<&'static str> {
+    let mut kinds = OUTPUT_DIRS.into_iter();
+    let (_, description) = kinds.find(|(files, _)| files.iter().all(|file| dir.join(file).is_file()))?;
+    Some(description)
 }
 
 #[cfg(test)]
@@ -155,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_base_is_skipped_only_if_it_cannot_run() {
+    fn a_base_is_skipped_unless_it_is_a_test() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(
             temp.path().join("child.toml"),
@@ -164,7 +185,9 @@ mod tests {
         .unwrap();
         for (nodes, expected) in [
             ("", &["child.toml"][..]),
-            ("validators = 1", &["base.toml", "child.toml"]),
+            ("validators = 1", &["child.toml"]),
+            ("validators = 1\n[[steps]]\nwait = '1s'", &["base.toml", "child.toml"]),
+            ("validators = 4\n[chaos]\nduration = '1m'", &["base.toml", "child.toml"]),
         ] {
             fs::write(
                 temp.path().join("base.toml"),
@@ -172,6 +195,19 @@ mod tests {
             )
             .unwrap();
             assert_eq!(expanded(&temp, &[""]), expected);
+        }
+    }
+
+    #[test]
+    fn a_directory_that_trialnet_has_written_is_searched_only_if_it_is_given() {
+        for (markers, _) in OUTPUT_DIRS {
+            let temp = tree();
+            fs::create_dir(temp.path().join("sub/homes")).unwrap();
+            for marker in markers {
+                fs::write(temp.path().join("sub").join(marker), "").unwrap();
+            }
+            assert_eq!(expanded(&temp, &[""]), ["a.toml", "b.toml"]);
+            assert!(expanded(&temp, &["sub"]).contains(&"sub/c.toml".to_owned()));
         }
     }
 

@@ -1,76 +1,142 @@
-//! `trialnet list`: lists scenario files without validating them.
+//! `trialnet list`: lists the runs that `trialnet run` would select, without validating them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 use itertools::Itertools;
-use trialnet_model::count;
+use serde_json::{Value, json};
+use trialnet_model::{BackendKind, count, env};
 use trialnet_report::exit;
-use trialnet_report::text::{ellipsize, prefixed};
+use trialnet_report::text::{ellipsize, prefixed, strip_controls};
 use trialnet_report::ui::{Ui, paint};
 
-use super::scenarios::{find_files, no_scenario_found};
-use crate::error::{Result, UsageContext};
+use super::catalog::{Candidate, Catalog, ScenarioFile};
+use super::context::print_json;
+use super::name_filter::OnlyArg;
+use super::options::{ClusterFileArg, ParamArgs};
+use super::scenarios::{LoadArgs, no_scenario_found};
+use super::selection::SelectArgs;
+use crate::error::Result;
 
-/// Maximum width of a scenario's description, in characters.
-const DESCRIPTION_WIDTH: usize = 96;
+/// The indentation of the lines below a scenario's name.
+const INDENT: &str = "    ";
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ListArgs {
     /// Files and directories to search.
     #[arg(value_name = "PATHS", default_value = ".", value_hint = ValueHint::AnyPath)]
     paths: Vec<PathBuf>,
+
+    #[command(flatten)]
+    only: OnlyArg,
+
+    #[command(flatten)]
+    select: SelectArgs,
+
+    #[command(flatten)]
+    params: ParamArgs,
+
+    /// The seed that `run` gets, which replaces all seeds of a `[matrix]`.
+    #[arg(long, value_name = "N", env = env::SEED)]
+    seed: Option<u64>,
+
+    /// Print the runs as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
-/// Lists the scenarios in the given files and directories.
+/// Lists the selected runs in the given files and directories.
 pub(super) fn run(args: &ListArgs, ui: &Ui) -> Result {
-    let (mut scenarios, mut runs) = (0, 0);
-    for path in find_files(&args.paths, ui)? {
-        let text = trialnet_scenario::read_source(&path)
-            .map_err(|error| std::io::Error::other(format!("cannot read {}: {error}", path.display())))
-            .usage_error("scenario files must be readable UTF-8 text")?;
-        let Some(entry) = describe_file(&path, &text) else {
-            continue;
-        };
-        let run_names = trialnet_scenario::run_names(&path, &text);
-        ui.out(&(entry + &run_names.iter().map(|run| format!("\n    - {run}")).join("")));
-        scenarios += 1;
-        runs += run_names.len().max(1);
-    }
-    if scenarios == 0 {
+    let mut load = LoadArgs::all_runs(false, &ClusterFileArg::default(), &args.params);
+    load.only = args.only.clone();
+    let mut catalog = Catalog::read(&args.paths, &load, args.seed, ui)?;
+    catalog.files.retain(may_be_scenario);
+    if catalog.files.is_empty() {
         return Err(no_scenario_found());
     }
-    let runs = prefixed(", ", (runs != scenarios).then(|| count(runs, "run")));
-    ui.out(&(count(scenarios, "scenario") + &runs));
+    catalog.require_complete(BackendKind::default(), ui)?;
+    let selected = args.select.select(&catalog, ui)?;
+    let own = selected.iter().filter(|(_, shard)| args.select.is_own_shard(*shard));
+    let runs = own.map(|(run, _)| run).collect_vec();
+    if args.json {
+        let runs = runs.into_iter().map(to_json).collect_vec();
+        print_json(ui, &json!({ "exit_code": exit::PASSED, "runs": runs }));
+        return Ok(exit::PASSED);
+    }
+    for of_file in runs.chunk_by(|one, next| one.file.path == next.file.path) {
+        ui.out(&format_file(of_file, ui.width()));
+    }
+    ui.out(&format_totals(&runs));
     Ok(exit::PASSED)
 }
 
-/// Renders a scenario's name, chain, path and description; `None` for other TOML files, such as `Cargo.toml`.
-fn describe_file(file: &Path, text: &str) -> Option<String> {
-    let path = paint::dim(&file.to_string_lossy());
-    let table: toml::Table = match toml::from_str(text) {
-        Ok(table) => table,
-        Err(error) => {
-            let problem = paint::warn(&format!("(not valid TOML: {})", error.message()));
-            let is_scenario = text.lines().any(|line| line.starts_with("[network"));
-            return is_scenario.then(|| format!("{problem}  {path}"));
+/// Returns `false` for the other TOML files of a project, such as `Cargo.toml`.
+fn may_be_scenario(file: &ScenarioFile) -> bool {
+    let Some(text) = &file.text else { return true };
+    let mut keys = text.lines().map(|line| line.trim_start_matches([' ', '[']));
+    !file.runs.is_empty() || keys.any(|key| key.starts_with("network") || key.starts_with("extends"))
+}
+
+/// Renders a scenario's name, chains, path, description and tags, and those of its `runs` that a name or a seed tells
+/// apart.
+fn format_file(runs: &[&Candidate<'_>], width: usize) -> String {
+    let first = &runs[0].run;
+    let chains = runs.iter().flat_map(|candidate| &candidate.run.chains).unique();
+    let mut title = vec![paint::bold(&strip_controls(&first.scenario))];
+    title.extend(chains.map(|chain| strip_controls(chain)));
+    title.push(paint::dim(&runs[0].file.path.to_string_lossy()));
+
+    let mut details = Vec::from_iter(first.description.clone());
+    let tags = runs
+        .iter()
+        .flat_map(|candidate| &candidate.run.tags)
+        .unique()
+        .join(", ");
+    if !tags.is_empty() {
+        details.push(format!("tags: {tags}"));
+    }
+    let mut lines = vec![title.join("  ")];
+    for text in details {
+        lines.push(format!(
+            "{INDENT}{}",
+            ellipsize(&text, width.saturating_sub(INDENT.len()))
+        ));
+    }
+    for Candidate { run, seed, .. } in runs {
+        let skip = run.skip.as_deref().map(strip_controls);
+        if run.name != run.scenario || seed.is_some() {
+            let notes = prefixed(", seed ", *seed) + &prefixed(", skipped: ", skip);
+            lines.push(format!("{INDENT}- {}{notes}", run.name));
+        } else if let Some(reason) = skip {
+            lines.push(format!("{INDENT}skipped: {reason}"));
         }
-    };
-    let networks = match table.get("networks").and_then(toml::Value::as_table) {
-        None if table.contains_key("extends") && !trialnet_scenario::is_definition(file, text) => {
-            table.get("network").into_iter().collect::<Vec<_>>()
-        }
-        Some(networks) => networks.values().collect(),
-        None => vec![table.get("network").filter(|network| network.get("chain").is_some())?],
-    };
-    let string = |key| table.get(key).and_then(toml::Value::as_str);
-    let name = paint::bold(&string("name").map_or_else(|| trialnet_scenario::default_name(file), str::to_owned));
-    let chains = networks
-        .into_iter()
-        .filter_map(|network| network.get("chain")?.as_str());
-    let chain = chains.map(|chain| format!("  {chain}")).join("");
-    let description = string("description").map(|text| ellipsize(text, DESCRIPTION_WIDTH));
-    Some(format!("{name}{chain}  {path}{}", prefixed("\n    ", description)))
+    }
+    lines.join("\n")
+}
+
+fn format_totals(runs: &[&Candidate<'_>]) -> String {
+    let scenarios = runs.iter().map(|candidate| &candidate.file.path).unique().count();
+    let mut totals = vec![count(scenarios, "scenario")];
+    if runs.len() != scenarios {
+        totals.push(count(runs.len(), "run"));
+    }
+    let skipped = runs.iter().filter(|candidate| candidate.run.skip.is_some()).count();
+    if skipped > 0 {
+        totals.push(format!("{skipped} skipped"));
+    }
+    totals.join(", ")
+}
+
+fn to_json(Candidate { file, run, seed }: &Candidate<'_>) -> Value {
+    json!({
+        "name": run.name,
+        "file": file.path.to_string_lossy(),
+        "description": run.description,
+        "chains": run.chains,
+        "tags": run.tags,
+        "skip": run.skip,
+        "seed": seed,
+    })
 }
 
 #[cfg(test)]
@@ -91,7 +157,10 @@ mod tests {
                  [\"a\", \"b\"]\n",
             ),
             ("Cargo.toml", "[package]\nname = \"x\"\n"),
-            ("broken.toml", "format = \n[network]\n"),
+            (
+                "tagged.toml",
+                "extends = 'a.toml'\nname = 'two'\ntags = ['smoke']\nskip = 'too slow'\n",
+            ),
             ("nameless.toml", "[network]\nchain = \"devnode\"\n"),
             ("other.toml", "= invalid"),
         ];
@@ -100,7 +169,14 @@ mod tests {
         }
         let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let paths = vec![temp.path().to_owned()];
-        run(&ListArgs { paths }, &ui).unwrap();
+        run(
+            &ListArgs {
+                paths,
+                ..ListArgs::default()
+            },
+            &ui,
+        )
+        .unwrap();
         insta::assert_snapshot!(captured.out().replace(&format!("{}/", temp.path().display()), ""));
     }
 
@@ -110,7 +186,15 @@ mod tests {
         let (ui, captured) = trialnet_testutil::capture(Ui::with_streams);
         let paths = vec![temp.path().to_owned()];
         assert_eq!(
-            run(&ListArgs { paths }, &ui).unwrap_err().print(&ui),
+            run(
+                &ListArgs {
+                    paths,
+                    ..ListArgs::default()
+                },
+                &ui
+            )
+            .unwrap_err()
+            .print(&ui),
             exit::NOTHING_SELECTED
         );
         assert_eq!(captured.err(), "error: no scenario found\n");

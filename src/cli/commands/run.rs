@@ -9,23 +9,23 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Args, ValueEnum, ValueHint};
-use serde_json::json;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use trialnet_model::{ScenarioPlan, count, env};
 use trialnet_report::compare::RunMetrics;
 use trialnet_report::run_dir;
-use trialnet_report::suite::{RunResult, Suite};
+use trialnet_report::suite::{RunResult, SelectedRun, Suite, SuiteEnd};
 use trialnet_report::summary::{Layout, format_leftovers};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{exit, markdown, repeated};
 use trialnet_run::RunOptions;
 
 use self::attempt::{QueuedRun, run_once};
+use super::catalog::Catalog;
 use super::context::{Context, print_json};
 use super::options::{Backend, ClusterArgs, CreateArg};
 use super::scenarios::{FileRun, LoadArgs};
-use super::shard::Shard;
+use super::selection::SelectArgs;
 use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};
 
@@ -38,9 +38,8 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     load: LoadArgs,
 
-    /// Split the runs into N parts, and run part I. Give every part the same files.
-    #[arg(long, value_name = "I/N")]
-    shard: Option<Shard>,
+    #[command(flatten)]
+    select: SelectArgs,
 
     /// Number of scenarios to run concurrently.
     #[arg(long, short, value_name = "N", default_value = "1")]
@@ -69,8 +68,8 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", env = env::SEED)]
     seed: Option<u64>,
 
-    /// The run directory, which must be new or empty. With several runs or --retries, the directory that gets their
-    /// directories, index.html and junit.xml [default: under .trialnet/runs].
+    /// The run directory, which must be new or empty. With several runs, a skipped one, --retries, --shard or --failed,
+    /// the directory that gets the run directories, index.html and junit.xml [default: under .trialnet/runs].
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
 
@@ -92,9 +91,8 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "PORT", num_args = 0..=1, require_equals = true, default_missing_value = "0")]
     serve: Option<u16>,
 
-    /// Append a Markdown table of the verdicts to this file, such as the summary of a CI job.
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    markdown: Option<PathBuf>,
+    #[command(flatten)]
+    markdown: MarkdownArg,
 
     /// Print every event, every check and the time of each stage, instead of one line per step.
     #[arg(long, short)]
@@ -113,6 +111,23 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     cluster: ClusterArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct MarkdownArg {
+    /// Append a Markdown table of the verdicts to this file, such as the summary of a CI job.
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    markdown: Option<PathBuf>,
+}
+
+impl MarkdownArg {
+    /// Appends text to the file, if one is named.
+    pub(super) fn append(&self, text: &str) -> Result<()> {
+        let Some(path) = &self.markdown else { return Ok(()) };
+        let file = fs_err::OpenOptions::new().create(true).append(true).open(path);
+        file.and_then(|mut file| file.write_all(text.as_bytes()))
+            .usage_error("choose a writable file for --markdown")
+    }
 }
 
 /// When to keep node data after a run.
@@ -147,43 +162,31 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     };
     let context = Context { ui, ..context };
     let mut options = run_options(args, context)?;
-    // Validate all files first, so that a typo in the last one is reported before the first one runs.
-    let mut runs = args.load.load(&args.files, args.backend.into(), args.seed, ui)?;
-    // The layout of the directory must not depend on how many runs a shard gets, or on whether a run is retried.
-    let is_suite = runs.len() > 1 || args.repetitions() > 1 || args.retries > 0 || args.shard.is_some();
-    if let Some(shard) = args.shard {
-        let total = count(runs.len(), "run");
-        runs = shard.select(runs);
-        ui.err(&format!("this shard has {} of {total}", runs.len()));
-    }
+    // Validate all selected files first, so that a typo in the last one is reported before the first one runs.
+    let (runs, mut suite) = load_selected(args, ui)?;
     if let Some((_, run)) = runs.first() {
         options.cluster = Box::pin(args.create.apply(options.cluster, run.plan.first(), context.ui)).await?;
     }
-    append_markdown(args, markdown::HEADER)?;
-    let (exit_code, results, not_run) = match runs.first() {
-        _ if is_suite => {
-            let (exit_code, suite) = Box::pin(run_suite(args, &runs, &options, ui)).await?;
-            (exit_code, suite.results, suite.not_run)
-        }
-        Some(only) => {
-            options.run_dir.clone_from(&args.dir);
-            let queued = QueuedRun::new(only.clone(), &runs, None);
-            let result = Box::pin(run_once(queued, options, args.clone(), false, ui.clone())).await?;
-            publish_result(args, &result, ui);
-            (
-                exit::for_outcome(&result.plan, &result.last.report),
-                vec![result],
-                Vec::new(),
-            )
-        }
-        None => (exit::PASSED, Vec::new(), Vec::new()),
+    args.markdown.append(markdown::HEADER)?;
+    // The layout of the directory must not depend on how many runs a shard gets, have failed or are retried.
+    let is_suite = suite.selected.len() > 1
+        || args.repetitions() > 1
+        || args.retries > 0
+        || args.select.shard.is_some()
+        || args.select.failed.is_some();
+    let exit_code = if !is_suite && let [only] = runs.as_slice() {
+        options.run_dir.clone_from(&args.dir);
+        let queued = QueuedRun::new(only.clone(), &runs, None);
+        let result = Box::pin(run_once(queued, options, args.clone(), false, ui.clone())).await?;
+        publish_result(args, &result, ui);
+        let exit_code = exit::for_outcome(&result.plan, &result.last.report);
+        suite.results.push(result);
+        exit_code
+    } else {
+        Box::pin(run_suite(args, &runs, &options, &mut suite, ui)).await?
     };
     if args.json {
-        let runs: Vec<_> = results.iter().map(RunResult::to_json).collect();
-        print_json(
-            json_ui,
-            &json!({ "exit_code": exit_code, "runs": runs, "not_run": not_run }),
-        );
+        print_json(json_ui, &suite.to_json(exit_code));
     }
     Ok(exit_code)
 }
@@ -196,34 +199,88 @@ impl RunArgs {
     }
 }
 
+/// Returns the validated runs that this command starts, and a suite that has only its selection.
+fn load_selected(args: &RunArgs, ui: &Ui) -> Result<(Vec<FileRun>, Suite)> {
+    let catalog = Catalog::read(&args.files, &args.load, args.seed, ui)?;
+    catalog.require_complete(args.backend.into(), ui)?;
+    let selection = args.select.select(&catalog, ui)?;
+    let mut selected = Vec::new();
+    let mut to_start = Vec::new();
+    let mut positions = Vec::new();
+    for (candidate, shard) in &selection {
+        if args.select.is_own_shard(*shard) && candidate.run.skip.is_none() {
+            to_start.push(candidate);
+            positions.push(selected.len());
+        }
+        selected.push(SelectedRun {
+            name: candidate.run.name.clone(),
+            file: candidate.file.path.to_string_lossy().into_owned(),
+            shard: *shard,
+            seed: None,
+            skip: candidate.run.skip.clone(),
+        });
+    }
+    let runs = catalog.load(&to_start, args.backend.into(), ui)?;
+    for (position, (_, run)) in positions.into_iter().zip(&runs) {
+        selected[position].seed = Some(run.plan.seed());
+    }
+    if let Some(shard) = args.select.shard {
+        let own = selected.iter().filter(|run| run.shard == shard.number).count();
+        ui.err(&format!("this shard has {own} of {}", count(selected.len(), "run")));
+    }
+    let suite = Suite {
+        shard: args.select.shard,
+        selected,
+        ..Suite::default()
+    };
+    Ok((runs, suite))
+}
+
 /// Runs `runs` as a suite, writes its reports and prints its summary. Returns the worst exit code.
-async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, ui: &Ui) -> Result<(u8, Suite)> {
+async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, suite: &mut Suite, ui: &Ui) -> Result {
     let started = Instant::now();
-    let mut suite = create_suite(args)?;
-    let mut worst = Box::pin(queue::run_all(args, runs, options, &mut suite, ui)).await;
+    suite.dir = create_suite_dir(args.dir.as_deref())?;
+    suite
+        .write_manifest()
+        .map_err(|error| CommandError::during_run(error.into()))?;
+    for line in suite.format_skipped(ui.width()) {
+        ui.out(&line);
+    }
+    let mut exit_code = exit::PASSED;
+    // Without runs, `--until-fail` would repeat nothing forever.
+    if !runs.is_empty() {
+        exit_code = Box::pin(queue::run_all(args, runs, options, suite, ui)).await;
+    }
+    suite.finish(SuiteEnd {
+        exit_code,
+        wall_time: started.elapsed().into(),
+    });
+    let mut worst = suite.exit_code();
     if let Err(error) = suite.write_reports() {
         worst = exit::worst([worst, CommandError::during_run(error.into()).print(ui)]);
     }
-    print_suite(args, &suite, ui).await;
-    ui.out(&format!("\n{}", suite.format_totals(started.elapsed(), ui.width())));
-    Ok((worst, suite))
+    if let Err(error) = args.markdown.append(&markdown::rows_without_result(suite)) {
+        error.print(ui);
+    }
+    print_suite(args, suite, ui).await;
+    ui.out(&format!("\n{}", suite.format_totals(ui.width())));
+    if worst == exit::NOTHING_SELECTED {
+        let error = CommandError::new(worst, "every selected scenario is skipped");
+        error.with_help("pass --run-skipped to run them anyway").print(ui);
+    }
+    Ok(worst)
 }
 
-/// Creates the directory of a suite, and makes it the latest.
-fn create_suite(args: &RunArgs) -> Result<Suite> {
-    let default = || run_dir::default_path(Path::new(""), "suite", SystemTime::now(), &trialnet_run::run_id());
-    let dir = args
-        .dir
-        .clone()
-        .map_or_else(default, Ok)
-        .map_err(CommandError::during_run)?;
+/// Creates the directory of a suite, at the `given` path or else in the default location, and makes it the latest.
+pub(super) fn create_suite_dir(given: Option<&Path>) -> Result<PathBuf> {
+    let dir = match given {
+        Some(dir) => dir.to_owned(),
+        None => run_dir::default_path(Path::new(""), "suite", SystemTime::now(), &trialnet_run::run_id())
+            .map_err(CommandError::during_run)?,
+    };
     run_dir::create_empty(&dir).map_err(CommandError::during_run)?;
     link_latest(&dir);
-    Ok(Suite {
-        dir,
-        results: Vec::new(),
-        not_run: Vec::new(),
-    })
+    Ok(dir)
 }
 
 /// Prints the failures of a suite in full and, for repeated runs, their statistics.
@@ -274,17 +331,9 @@ fn publish_result(args: &RunArgs, result: &RunResult, ui: &Ui) {
     if let Some(annotation) = result.to_annotation() {
         ui.annotate(&annotation);
     }
-    if let Err(error) = append_markdown(args, &markdown::row(result)) {
+    if let Err(error) = args.markdown.append(&markdown::row(result)) {
         error.print(ui);
     }
-}
-
-/// Appends text to the file that `--markdown` names, if any.
-fn append_markdown(args: &RunArgs, text: &str) -> Result<()> {
-    let Some(path) = &args.markdown else { return Ok(()) };
-    let file = fs_err::OpenOptions::new().create(true).append(true).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes()))
-        .usage_error("choose a writable file for --markdown")
 }
 
 /// Returns the options that all runs of this `trialnet run` command share. Fails if `--keep` is used with Kubernetes.

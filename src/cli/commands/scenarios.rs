@@ -11,22 +11,15 @@ use trialnet_report::ui::annotation::Annotation;
 use trialnet_scenario::{Diagnostics, Inputs, LoadedScenario, RenderStyle, Severity, load_file_with, load_text_with};
 
 use super::files::select;
+use super::name_filter::{MAX_NAMES, OnlyArg};
 use super::options::{ClusterFileArg, ParamArgs};
 use crate::error::{CommandError, Result, UsageContext};
-
-/// The maximum number of run names that an error message lists.
-const MAX_NAMES: usize = 20;
 
 /// The path of a scenario file, and one validated run of it. A file with a `[matrix]` has several runs.
 pub(super) type FileRun = (PathBuf, LoadedScenario);
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct LoadArgs {
-    /// Select the run with this name, or else the runs whose names contain it. A file with a `[matrix]` has several
-    /// runs; `trialnet list` shows their names.
-    #[arg(long, value_name = "NAME")]
-    only: Option<String>,
-
     /// Treat warnings in the scenario files as errors.
     #[arg(long)]
     deny_warnings: bool,
@@ -35,14 +28,17 @@ pub(super) struct LoadArgs {
     cluster_file: ClusterFileArg,
 
     #[command(flatten)]
-    params: ParamArgs,
+    pub(super) params: ParamArgs,
+
+    #[command(flatten)]
+    pub(super) only: OnlyArg,
 }
 
 impl LoadArgs {
     /// Returns the arguments that select all runs.
     pub(super) fn all_runs(deny_warnings: bool, cluster_file: &ClusterFileArg, params: &ParamArgs) -> Self {
         Self {
-            only: None,
+            only: OnlyArg::default(),
             deny_warnings,
             cluster_file: cluster_file.clone(),
             params: params.clone(),
@@ -58,6 +54,15 @@ impl LoadArgs {
         ui: &Ui,
     ) -> Result<Vec<LoadedScenario>> {
         let runs = load_file_with(file, &self.inputs(), &trialnet_run::validation_options(backend, seed));
+        self.report_diagnostics(runs, ui)
+    }
+
+    /// Prints the diagnostics of a file, and returns its runs unless they must not start.
+    pub(super) fn report_diagnostics(
+        &self,
+        runs: std::result::Result<Vec<LoadedScenario>, Diagnostics>,
+        ui: &Ui,
+    ) -> Result<Vec<LoadedScenario>> {
         let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
         if let Some(run) = runs.first().filter(|run| !run.warnings.is_empty()) {
             print_diagnostics(&run.warnings, ui);
@@ -81,7 +86,7 @@ impl LoadArgs {
     }
 
     /// Returns what the arguments and this host add to each scenario.
-    fn inputs(&self) -> Inputs {
+    pub(super) fn inputs(&self) -> Inputs {
         Inputs {
             assignments: self.params.assignments(),
             ..trialnet_run::host_inputs(self.cluster_file.path.clone())
@@ -110,19 +115,17 @@ impl LoadArgs {
             return Err(CommandError::already_printed(exit::SCENARIO_INVALID));
         }
         self.check_assignments(runs.iter().map(|(_, run)| run))?;
-        match &self.only {
-            Some(name) => select_runs(runs, name),
-            None => Ok(runs),
-        }
+        select_runs(runs, &self.only)
     }
 
     /// Rejects a `--set` whose parameter none of the runs has.
     pub(super) fn check_assignments<'a>(&self, runs: impl IntoIterator<Item = &'a LoadedScenario>) -> Result<()> {
-        let known = runs
-            .into_iter()
-            .flat_map(|run| run.plan.first().params.keys())
-            .unique()
-            .collect_vec();
+        self.check_assigned_names(runs.into_iter().flat_map(|run| run.plan.first().params.keys()))
+    }
+
+    /// Rejects a `--set` whose parameter is none of the `known` ones.
+    pub(super) fn check_assigned_names<'a>(&self, known: impl Iterator<Item = &'a String>) -> Result<()> {
+        let known = known.unique().collect_vec();
         let Some(name) = self
             .params
             .assignments()
@@ -169,11 +172,8 @@ impl LoadArgs {
         let runs = load_file_with(file, &inputs, &trialnet_run::validation_options(backend, seed));
         let runs = runs.map_err(|errors| reject_scenario(&errors, ui))?;
         self.check_assignments(&runs)?;
-        let mut runs: Vec<_> = runs.into_iter().map(|run| (file.to_owned(), run)).collect();
-        if let Some(name) = &self.only {
-            runs = select_runs(runs, name)?;
-        }
-        require_one(runs, file)
+        let runs = runs.into_iter().map(|run| (file.to_owned(), run)).collect();
+        require_one(select_runs(runs, &self.only)?, file)
     }
 }
 
@@ -186,7 +186,7 @@ fn require_one(mut runs: Vec<FileRun>, file: &Path) -> Result<LoadedScenario> {
         "{} has {number}, but this command needs exactly one",
         file.display()
     ));
-    Err(error.with_help(format!("choose one with --only: {}", list_names(&runs))))
+    Err(error.with_help(format!("choose one with --only: {}", list(&names_of(&runs), MAX_NAMES))))
 }
 
 /// Prints the errors of a scenario, and returns the error that ends the command.
@@ -230,20 +230,14 @@ pub(crate) fn print_diagnostics(diagnostics: &Diagnostics, ui: &Ui) {
     ui.err(&diagnostics.render(style));
 }
 
-/// Selects the runs with this name or, if there are none, those whose names contain it.
-fn select_runs(mut runs: Vec<FileRun>, name: &str) -> Result<Vec<FileRun>> {
-    let available = list_names(&runs);
-    let is_exact = runs.iter().any(|(_, run)| run.plan.name() == name);
-    runs.retain(|(_, run)| run.plan.name() == name || !is_exact && run.plan.name().contains(name));
-    if runs.is_empty() {
-        let error = CommandError::new(exit::NOTHING_SELECTED, format!("no run matches {name}"));
-        return Err(error.with_help(format!("available runs: {available}")));
-    }
+fn select_runs(mut runs: Vec<FileRun>, only: &OnlyArg) -> Result<Vec<FileRun>> {
+    let filter = only.to_filter(&names_of(&runs))?;
+    runs.retain(|(_, run)| filter.matches(run.plan.name()));
     Ok(runs)
 }
 
-fn list_names(runs: &[FileRun]) -> String {
-    list(&runs.iter().map(|(_, run)| run.plan.name()).collect_vec(), MAX_NAMES)
+fn names_of(runs: &[FileRun]) -> Vec<&str> {
+    runs.iter().map(|(_, run)| run.plan.name()).collect()
 }
 
 #[cfg(test)]
@@ -253,7 +247,7 @@ mod tests {
     const FILE: &str = "format = 2\nname = \"sized\"\n[network]\nchain = \"devnode\"\ngroups.v.role = \"validator\"\n\
         [matrix]\n\"groups.v.count\" = [1, 10]\n[[steps]]\nwait = \"1s\"\n";
 
-    fn names_of(only: Option<&str>) -> (std::result::Result<Vec<String>, u8>, String) {
+    fn selected_names(only: Option<&str>) -> (std::result::Result<Vec<String>, u8>, String) {
         let temp = tempfile::tempdir().unwrap();
         let file = temp.path().join("sized.toml");
         std::fs::write(&file, FILE).unwrap();
@@ -262,7 +256,9 @@ mod tests {
             cluster_file: ClusterFileArg::default(),
             params: ParamArgs::default(),
             deny_warnings: false,
-            only: only.map(str::to_owned),
+            only: OnlyArg {
+                only: Vec::from_iter(only.map(str::to_owned)),
+            },
         };
         let runs = only
             .load(&[file], BackendKind::Local, Some(1), &ui)
@@ -278,10 +274,10 @@ mod tests {
     #[test]
     fn only_matches_name_or_substring() {
         let all = vec!["sized-v-1".to_owned(), "sized-v-10".to_owned()];
-        assert_eq!(names_of(None).0, Ok(all.clone()));
-        assert_eq!(names_of(Some("v-1")).0, Ok(all.clone()));
-        assert_eq!(names_of(Some("sized-v-1")).0, Ok(all[..1].to_vec()));
-        let (none, stderr) = names_of(Some("v-4"));
+        assert_eq!(selected_names(None).0, Ok(all.clone()));
+        assert_eq!(selected_names(Some("v-1")).0, Ok(all.clone()));
+        assert_eq!(selected_names(Some("sized-v-1")).0, Ok(all[..1].to_vec()));
+        let (none, stderr) = selected_names(Some("v-4"));
         assert_eq!(none, Err(exit::NOTHING_SELECTED));
         assert_eq!(
             stderr,

@@ -13,6 +13,7 @@ use super::{create_empty, write_atomically};
 use crate::layout::{JUNIT, LOGS, NETWORKS, PLAN, RECORDS, RunDirError, SCENARIO, SCENARIO_HASH, VERDICT};
 use crate::logs::TimesWriter;
 use crate::stored_run::StoredRun;
+use crate::time::wall_time;
 use crate::{junit, page};
 
 /// The writer for the directory of a run in progress.
@@ -96,7 +97,7 @@ impl RunDir {
                 self.records.write_backlog()?;
                 write_json(&self.path.join(VERDICT), report)?;
                 let plan = StoredRun::open(&self.path)?.plan;
-                let xml = junit::xml(junit::suites(&plan, report)).map_err(Error::other)?;
+                let xml = junit::xml(junit::suites(&plan, report), wall_time(report)).map_err(Error::other)?;
                 write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
                 // The HTML report is built from the records and logs, which are complete by now.
                 write_atomically(&self.path.join(page::FILE), page::page(&self.path)?.as_bytes())?;

@@ -21,6 +21,9 @@ pub(super) fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> St
     if !plan.matrix.is_empty() {
         command.push(format!("--only {}", plan.scenario));
     }
+    if plan.skip.is_some() {
+        command.push("--run-skipped".to_owned());
+    }
     // A matrix seed is part of the run's name.
     if !plan.matrix.contains_key("seed") {
         command.push(format!("--seed {}", report.seed));
@@ -73,6 +76,8 @@ mod tests {
         plan.matrix.insert("seed".into(), 42.into());
         report.backend = BackendKind::Local;
         assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --only a-0-38-17");
+        plan.skip = Some("too slow".into());
+        assert!(again(&report, &plan).ends_with(" --run-skipped"));
     }
 
     #[test]

@@ -195,7 +195,7 @@ fn remove_from_matrix(root: &mut DeTable<'_>, name: &str) {
 }
 
 /// Returns the parameters of one run, and reports those that have no value of their type.
-pub(super) fn read_values(root: &DeTable<'_>, out: &mut Vec<Problem>) -> Values {
+pub(crate) fn read_values(root: &DeTable<'_>, out: &mut Vec<Problem>) -> Values {
     let declarations = read_declarations(root, out);
     for (name, entry) in declarations.iter().flat_map(|params| &params.value.0) {
         out.extend(check_value(name, &entry.0));

@@ -51,7 +51,7 @@ const TEMPLATE_KEYS: [&str; 20] = [
     "handshake",
 ];
 
-pub(super) fn substitute(root: &mut DeTable<'_>, values: &Values, out: &mut Vec<Problem>) {
+pub(crate) fn substitute(root: &mut DeTable<'_>, values: &Values, out: &mut Vec<Problem>) {
     let mut substitution = Substitution {
         values,
         variables: Variables::default().with("params", &json!(values.public)),

@@ -218,6 +218,14 @@ pub(super) fn insert_dotted<'i>(table: &mut DeTable<'i>, key: &str, span: &Range
     }
 }
 
+/// Returns the name of the run of `scenario` whose [`Case`] has this `suffix`.
+pub(crate) fn run_name(scenario: &str, suffix: &str) -> String {
+    if suffix.is_empty() {
+        return scenario.to_owned();
+    }
+    format!("{scenario}-{suffix}")
+}
+
 /// Returns the part of a run's name that stands for one `[matrix]` value, such as `validator-4` or `seed-2`.
 fn name_part(key: &str, value: &str) -> String {
     let short = ["groups.", "config.", "params."]

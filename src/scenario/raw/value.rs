@@ -23,6 +23,7 @@ impl Read for String {
             DeValue::String(text) => return Some(text.as_ref().to_owned()),
             DeValue::Integer(number) => format!("write `{} = \"{number}\"`", from.name),
             DeValue::Float(number) => format!("write `{} = \"{number}\"`", from.name),
+            DeValue::Boolean(_) if from.name == "skip" => "give the reason, or remove the key".to_owned(),
             _ => String::new(),
         };
         from.wrong_type("a string", &help, out)

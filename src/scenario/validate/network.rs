@@ -110,10 +110,14 @@ fn empty_plan(raw: &raw::Scenario, chain: Option<&CheckedChain>, seed: u64, out:
     if let Some(name) = &raw.name {
         out.check_name("scenario name", name, MAX_SCENARIO_NAME);
     }
+    for tag in raw.tags.iter().flat_map(|tags| &tags.value) {
+        out.check_name("tag", tag, MAX_SCENARIO_NAME);
+    }
     let mut plan = Plan {
         format: STORED_FORMAT,
         scenario: raw.name.value().unwrap_or_default(),
         description: raw.description.value(),
+        skip: crate::outline::skip_reason(raw.skip.as_ref()),
         seed,
         backend: out.options.backend,
         kubernetes: validate_kubernetes(raw, out),

@@ -56,7 +56,7 @@ fn an_incomplete_base_is_skipped_by_name() {
         ),
     ] {
         let (code, output) = run(&with_base(base, child), "validate");
-        let is_named = output.contains("tests/base.toml: skipped (an incomplete base");
+        let is_named = output.contains("tests/base.toml: skipped (a base");
         assert!(
             code == 0 && is_named && output.contains("tests/child.toml: valid"),
             "{base}\n{output}"

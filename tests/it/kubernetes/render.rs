@@ -8,7 +8,7 @@ use std::process::{Output, Stdio};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
-use trialnet_scenario::run_names;
+use trialnet_scenario::outline;
 
 use super::opt_in::{test_cluster, tool};
 use crate::support;
@@ -61,12 +61,14 @@ fn scenarios() -> Vec<(PathBuf, Vec<String>)> {
     files.sort();
     let mut runs = Vec::new();
     for path in files {
-        let names = run_names(&path, &std::fs::read_to_string(&path).unwrap());
-        if names.is_empty() {
-            runs.push((path.clone(), Vec::new()));
+        for run in outline(&path, &std::fs::read_to_string(&path).unwrap(), &[].into(), None).unwrap() {
+            let only = if run.name == run.scenario {
+                Vec::new()
+            } else {
+                vec!["--only".to_owned(), run.name]
+            };
+            runs.push((path.clone(), only));
         }
-        let only = |name| (path.clone(), vec!["--only".to_owned(), name]);
-        runs.extend(names.into_iter().map(only));
     }
     assert!(runs.len() >= 20, "{runs:?}");
     runs

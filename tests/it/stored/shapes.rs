@@ -13,9 +13,9 @@ use trialnet_model::STORED_FORMAT;
 use trialnet_model::codes::{self, FindingCode};
 
 /// The directories that declare the stored types.
-const SOURCES: [&str; 2] = ["src/model", "src/state"];
+const SOURCES: [&str; 3] = ["src/model", "src/state", "src/report/suite"];
 /// The types of the stored files.
-const ROOTS: [&str; 8] = [
+const ROOTS: [&str; 9] = [
     "Plan",
     "PlanDocument",
     "TimedRecord",
@@ -24,6 +24,7 @@ const ROOTS: [&str; 8] = [
     "Inventory",
     "Session",
     "Entry",
+    "SuiteManifest",
 ];
 
 /// The declarations by the name of their type. Several modules may use one name.
