@@ -12,9 +12,10 @@ use trialnet_model::{BackendKind, Capability, Kubernetes, Plan, ScenarioPlan, en
 use trialnet_report::outcome::check_outcome;
 use trialnet_report::run_dir;
 use trialnet_report::summary::{Layout, summary};
+use trialnet_report::text::strip_controls;
 use trialnet_report::ui::{Color, Ui, printable};
 use trialnet_run::RunOptions;
-use trialnet_scenario::LoadedScenario;
+use trialnet_scenario::{Assignments, LoadedScenario};
 
 use crate::commands::files;
 use crate::process;
@@ -28,7 +29,8 @@ use crate::process;
 ///
 /// A test passes if the verdict is `passed`, or matches the file's `outcome`. It fails if its chain binary or a local
 /// cluster is missing, unless `TRIALNET_SKIP` lists `chains` or `cluster`; it is then ignored. Tests that target
-/// cluster nodes are ignored if that lists `multi-node`. Run directories are created under `target/trialnet`.
+/// cluster nodes are ignored if that lists `multi-node`. A scenario with a `skip` is ignored, with its reason. Run
+/// directories are created under `target/trialnet`.
 ///
 /// Trialnet starts its helper processes from the test binary, so this must be the first call in `main`.
 pub fn libtest_main(paths: &[&str]) -> ExitCode {
@@ -95,7 +97,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     let is_valid_alone = inputs.cluster_file.is_some() && trialnet_run::load_all(file, backend, seed).is_ok();
     let mut others = BackendKind::selectable().filter(|other| !is_valid_alone && *other != backend);
     let valid_on = others.find(|other| trialnet_run::load_all(file, *other, seed).is_ok());
-    let kind = valid_on.map(|other| format!("needs {}", other.as_str()));
+    let kind = find_skip_label(file, seed).or(valid_on.map(|other| format!("needs {}", other.as_str())));
     let invalid = Trial::test(path, move || Err(Failed::from(diagnostics)));
     vec![
         invalid
@@ -104,9 +106,24 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     ]
 }
 
+/// Returns the label of a file whose runs are all skipped. Like `trialnet run`, the tests do not require it to be valid.
+fn find_skip_label(file: &Path, seed: Option<u64>) -> Option<String> {
+    let text = trialnet_scenario::read_source(file).ok()?;
+    let runs = trialnet_scenario::outline(file, &text, &Assignments::new(), seed)?;
+    let reasons: Vec<String> = runs.into_iter().map(|run| run.skip).collect::<Option<_>>()?;
+    Some(skip_label(reasons.first()?))
+}
+
+fn skip_label(reason: &str) -> String {
+    format!("skipped: {}", strip_controls(reason))
+}
+
 /// Returns whether to mark a scenario's test as ignored, and a label for what this host lacks, such as
-/// `needs a cluster`. The label is empty if nothing is missing.
+/// `needs a cluster`, or for its `skip`. The label is empty if nothing is missing.
 fn prerequisite(plan: &ScenarioPlan, backend: BackendKind) -> (bool, String) {
+    if let Some(reason) = &plan.first().skip {
+        return (true, skip_label(reason));
+    }
     if let Some(binary) = plan.networks().iter().find_map(missing_binary) {
         return (env::skips("chains"), format!("needs {binary}"));
     }
