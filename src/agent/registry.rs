@@ -69,7 +69,7 @@ pub struct ClusterLocation {
     pub shared_namespace: Option<String>,
     /// The name of the cluster, if it was created for this run and is deleted with it; `None` for an existing cluster.
     pub created: Option<String>,
-    /// Whether another network of the same scenario has created that cluster, and deletes it.
+    /// Whether the suite or another network of the same scenario has created that cluster, and deletes it.
     #[serde(default)]
     pub is_guest: bool,
 }

@@ -125,7 +125,7 @@ impl Api {
         // the quota is not counted by it.
         let phase_of = |object: &Manifest| match object.kind() {
             "Namespace" => 0,
-            "StatefulSet" | "Pod" | "Job" | "Deployment" | "DaemonSet" => 2,
+            _ if object.is_workload() => 2,
             _ => 1,
         };
         for phase in 0..3 {

@@ -18,7 +18,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 pub use agent::{Agent, Platform, find_agent};
-use archive::{Content, Files};
+use archive::{Content, Files, Layer};
 use elf::{Elf, ElfError};
 pub use inspect::add_entry_point;
 use itertools::Itertools as _;
@@ -33,7 +33,7 @@ use trialnet_model::error::{BoxError, InfraCode, InfraError};
 const REGISTRY: &str = "trialnet.local";
 /// The UID that runs the binaries, unless the pod overrides it.
 const USER: u32 = 1000;
-/// The directory of the trialnet binary in its image. An init container copies it into pods with other images.
+/// The directory of the trialnet binary in its image. An init container copies it into pods that lack it.
 const AGENT_DIR: &str = "/trialnet/bin";
 /// The directory, in a built image, of any binary other than trialnet itself, such as a chain's node binary.
 const BIN_DIR: &str = "/usr/local/bin";
@@ -47,13 +47,51 @@ pub struct BuiltImage {
     pub tag: String,
     /// The binary's path in the image.
     pub program: String,
-    files: Files,
-    /// The image's configuration as JSON; its digest is the image ID.
-    config: Vec<u8>,
-    layer: archive::LayerDigest,
+    /// The CPU architecture, such as `amd64`.
+    arch: &'static str,
+    /// The environment variables, as `NAME=VALUE`.
+    env: Vec<String>,
+    /// The layers, the lowest first.
+    layers: Vec<Layer>,
 }
 
 impl BuiltImage {
+    /// Returns this image on top of the layer of the `agent` image, so that its pods need no init container that copies
+    /// the agent. A cluster node stores that layer once.
+    #[must_use]
+    pub(crate) fn with_agent(mut self, agent: &Self) -> Self {
+        self.layers.splice(..0, agent.layers.iter().cloned());
+        self.with_derived_tag()
+    }
+
+    fn with_derived_tag(self) -> Self {
+        let name = image_name(self.program.rsplit('/').next().unwrap_or(&self.program));
+        let tag = format!(
+            "{REGISTRY}/{name}:{}",
+            &hex::encode(Sha256::digest(self.config()))[..16]
+        );
+        self.with_tag(tag)
+    }
+
+    /// Returns the image's configuration as JSON. Its digest is the image ID.
+    fn config(&self) -> Vec<u8> {
+        let created = "1970-01-01T00:00:00Z";
+        let digests = self
+            .layers
+            .iter()
+            .map(|layer| format!("sha256:{}", layer.digest.sha256));
+        let user = format!("{USER}:{USER}");
+        let config = serde_json::json!({
+            "architecture": self.arch,
+            "os": "linux",
+            "created": created,
+            "config": { "User": user, "Env": self.env, "Entrypoint": [self.program], "WorkingDir": "/" },
+            "rootfs": { "type": "layers", "diff_ids": digests.collect_vec() },
+            "history": vec![serde_json::json!({ "created": created, "created_by": "trialnet" }); self.layers.len()],
+        });
+        config.to_string().into_bytes()
+    }
+
     /// Returns this image under the name `tag`, such as `registry.example/trialnet:1`.
     #[must_use]
     pub fn with_tag(self, tag: String) -> Self {
@@ -66,7 +104,7 @@ impl BuiltImage {
     /// # Errors
     /// If writing fails, or a source file was modified in place.
     pub fn write(&self, out: impl Write) -> io::Result<()> {
-        archive::write(out, &self.tag, &self.config, &self.files, &self.layer)
+        archive::write(out, &self.tag, &self.config(), &self.layers)
     }
 }
 
@@ -211,31 +249,20 @@ fn build(
             return Err("it is a library".into());
         }
         let env = add_files(&elf, &mut files)?;
-        Ok((elf.arch, env, archive::layer_digest(&files)?, files))
+        Ok(BuiltImage {
+            tag: String::new(),
+            program: program.to_owned(),
+            arch: elf.arch,
+            env,
+            layers: vec![Layer::new(files)?],
+        })
     };
-    let (arch, env, layer, files) = assemble().map_err(|cause| {
+    let image = assemble().map_err(|cause| {
         let message = format!("cannot build an image from {}", binary.display());
         let error = InfraError::new(InfraCode::ImageBinary, message).caused_by(cause);
         error.with_help("use a statically linked Linux binary, or set `image` to an image in a registry")
     })?;
-    let created = "1970-01-01T00:00:00Z";
-    let config = serde_json::json!({
-        "architecture": arch,
-        "os": "linux",
-        "created": created,
-        "config": { "User": format!("{USER}:{USER}"), "Env": env, "Entrypoint": [program], "WorkingDir": "/" },
-        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", layer.sha256)] },
-        "history": [{ "created": created, "created_by": "trialnet" }],
-    });
-    let config = config.to_string().into_bytes();
-    let name = image_name(program.rsplit('/').next().unwrap_or(program));
-    Ok(BuiltImage {
-        tag: format!("{REGISTRY}/{name}:{}", &hex::encode(Sha256::digest(&config))[..16]),
-        program: program.to_owned(),
-        files,
-        config,
-        layer,
-    })
+    Ok(image.with_derived_tag())
 }
 
 /// Returns the files that every image has: user and group entries, the name resolution config, and `/tmp`.

@@ -25,8 +25,11 @@ mod local_cluster;
 mod managed;
 pub mod objects;
 pub mod provider;
+mod recent;
+mod room;
 mod router;
 mod run;
+mod suite_cluster;
 pub mod workers;
 
 #[cfg(test)]
@@ -42,7 +45,9 @@ pub use self::faults::agents::check_installed as check_installed_agents;
 pub use self::faults::capabilities;
 pub use self::lifecycle::{dry_run, gc, kube_nodes, node_agents, reaper, teardown};
 pub use self::managed::Kubernetes;
+pub use self::room::{ClusterDemand, ClusterRoom, demand, free_room, pod_requests};
 pub use self::run::{CreatedCluster, KubernetesOptions};
+pub use self::suite_cluster::SuiteCluster;
 
 /// Returns the directory of trialnet's run registry and lock files; a temporary directory in unit tests.
 fn state_dir() -> std::io::Result<PathBuf> {

@@ -3,6 +3,7 @@
 //! A supervisor ([`trialnet_agent::supervise`]) is PID 1 of each container and injects most faults. Pod status and
 //! startup failures come from the API server, not from the injector.
 
+mod claims;
 mod cluster_faults;
 mod groups;
 mod job;
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use futures::FutureExt as _;
 use tokio::sync::{OnceCell, mpsc};
 use trialnet_agent::binary::AGENT_PATH;
 use trialnet_engine::backend::{BoxFuture, Deployer, Namespace, NodeOps, Observer, Teardown};
@@ -48,8 +50,8 @@ use crate::lifecycle::kube_nodes::check_outage_supported;
 use crate::lifecycle::rescue::{Rescue, RescuedPod};
 use crate::objects::images::ComponentImages;
 use crate::objects::relay::{self, ExposedCluster};
-use crate::objects::{self, Image, ReservedKubeNodes, network_policy, observer};
-use crate::run::{Environment, KubernetesOptions, Run};
+use crate::objects::{self, Image, Manifest, ReservedKubeNodes, network_policy, observer};
+use crate::run::{Environment, KubernetesOptions, Run, RunPods};
 
 /// The backend that deploys a network as StatefulSets. Clones share their state.
 #[derive(Clone)]
@@ -116,6 +118,31 @@ impl Kubernetes {
                 .reserve(&env.api, &env.options.settings.patches)
         };
         self.0.reserved_kube_nodes.get_or_try_init(reserve).await
+    }
+
+    /// Creates the `objects` of the nodes with these `specs`, and starts recording the progress of their pods.
+    async fn create_objects(
+        &self,
+        env: &Environment,
+        pods: &Arc<RunPods>,
+        specs: &[NodeSpec],
+        objects: Vec<Manifest>,
+    ) -> Result<(), InfraError> {
+        let (workloads, others): (Vec<_>, Vec<_>) = objects.into_iter().partition(Manifest::is_workload);
+        let claims = match &env.storage.only_host {
+            Some(host) => claims::build(&workloads, env.options.settings.storage_class.as_deref(), host),
+            None => Vec::new(),
+        };
+        let provision = claims::provision(&env.api, &env.scope, &claims).map(Ok);
+        let (has_volumes, ()) = tokio::try_join!(provision, env.api.apply(&others))?;
+        if has_volumes {
+            self.0.run.record_milestone(Milestone::VolumesBound);
+        }
+        env.api.apply(&workloads).await?;
+        self.0.run.record_milestone(Milestone::ObjectsApplied);
+        let nodes = specs.iter().map(|spec| spec.name.clone()).collect();
+        pods.spawn(milestones::record(Arc::clone(pods), nodes, has_volumes));
+        Ok(())
     }
 
     /// Makes these ports reachable from other clusters, and returns their addresses.
@@ -243,12 +270,7 @@ impl Deployer for Kubernetes {
             if !settings.quota.is_empty() {
                 env.api.enforce_quota(&objects::quota(specs, &options)?).await?;
             }
-            env.api.apply(&objects).await?;
-            self.0.run.record_milestone(Milestone::ObjectsApplied);
-            pods.spawn(milestones::record(
-                Arc::clone(&pods),
-                specs.iter().map(|spec| spec.name.clone()).collect(),
-            ));
+            Box::pin(self.create_objects(env, &pods, specs, objects)).await?;
             if !deployed.is_empty() {
                 Box::pin(groups::create(env, &pods, &changes)).await?;
             }
@@ -364,8 +386,7 @@ impl Deployer for Kubernetes {
             };
             // A repeated teardown request (no grace period) skips the dump.
             pods.begin_teardown(teardown.grace > Ms(0)).await;
-            let left = run.remove().await;
-            pods.close().await;
+            let (left, ()) = tokio::join!(run.remove(), pods.close());
             left
         })
     }

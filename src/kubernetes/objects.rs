@@ -208,6 +208,8 @@ pub struct Image {
     pub program: Option<String>,
     /// The `imagePullPolicy` of containers that use this image.
     pub pull: PullPolicy,
+    /// Whether the image contains the run's agent. Otherwise an init container copies the agent into the pod.
+    pub has_agent: bool,
 }
 
 /// Returns the name of a run's namespace: `trialnet-<scenario>-<run>`, at most 63 characters.

@@ -11,6 +11,7 @@ use kube::Client;
 use kube::config::Kubeconfig;
 pub(crate) use requests::with_retries;
 pub use requests::{API_SERVER_TIMEOUT, server_version, supported_version, wait_until_unreachable};
+use sha2::{Digest as _, Sha256};
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Provider};
@@ -19,6 +20,7 @@ use trialnet_tasks as tasks;
 pub use crate::kubeconfig::IN_CLUSTER;
 use crate::kubeconfig::{self, Context};
 use crate::local_cluster::{self, LocalCluster, NotLocal};
+use crate::recent::Recent;
 
 /// The cluster options from the command line. They override the scenario's settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -37,6 +39,9 @@ pub struct Flags {
     pub allow_remote: bool,
     /// Whether to create a kind cluster for this run.
     pub create: bool,
+    /// The cluster that has been created for the run's suite. A run with another node image creates its own.
+    #[doc(hidden)]
+    pub suite_cluster: Option<Cluster>,
     /// Whether the teardown returns once the pods are deleted, without waiting for the namespace to disappear.
     pub background_deletion: bool,
 }
@@ -51,10 +56,15 @@ impl Flags {
             .or(settings.namespace.as_deref())
             .filter(|_| !self.create)
     }
+
+    /// Returns whether `cluster` is the one that has been created for the run's suite.
+    pub(crate) fn has_created(&self, cluster: &Cluster) -> bool {
+        self.suite_cluster.as_ref() == Some(cluster)
+    }
 }
 
 /// The Kubernetes cluster chosen for a run: its provider and name, and how to connect to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Cluster {
     /// The type of cluster, such as kind, which determines how images are loaded into it.
     pub provider: Provider,
@@ -84,14 +94,47 @@ pub fn choose(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraErro
     choose_with(settings, flags, local_cluster::verify)
 }
 
-/// Runs [`choose`] on the blocking thread pool.
+/// Runs [`choose`] on the blocking thread pool. Runs that start at about the same time share one verification.
 ///
 /// # Errors
 /// As [`choose`].
 pub async fn choose_async(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
+    static CHOSEN: Recent<Selection, Cluster> = Recent::new();
+    if flags.create {
+        return created::plan(settings, flags);
+    }
+    let selection = Selection::new(settings, flags);
     let (settings, flags) = (settings.clone(), flags.clone());
-    let chosen = tasks::spawn_blocking(move || choose(&settings, &flags)).await;
-    chosen.context(InfraCode::Internal, "cannot choose a cluster")?
+    let query = async move {
+        let chosen = tasks::spawn_blocking(move || choose(&settings, &flags)).await;
+        chosen.context(InfraCode::Internal, "cannot choose a cluster")?
+    };
+    Box::pin(CHOSEN.get_or_query(selection, query)).await
+}
+
+/// The inputs on which the choice of an existing cluster depends.
+#[derive(PartialEq)]
+struct Selection {
+    flags: Flags,
+    provider: Option<Provider>,
+    cluster: Option<String>,
+    context: Option<String>,
+    /// The digest of each kubeconfig file, which changes with the current context and with a cluster's address.
+    kubeconfigs: Vec<Vec<u8>>,
+}
+
+impl Selection {
+    fn new(settings: &Kubernetes, flags: &Flags) -> Self {
+        let files = kubeconfig::files(flags.kubeconfig.as_deref());
+        let contents = files.iter().map(|path| std::fs::read(path).unwrap_or_default());
+        Self {
+            flags: flags.clone(),
+            provider: settings.provider,
+            cluster: settings.cluster.clone(),
+            context: settings.context.clone(),
+            kubeconfigs: contents.map(|content| Sha256::digest(content).to_vec()).collect(),
+        }
+    }
 }
 
 /// The function that checks whether a context's cluster is local: [`local_cluster::verify`], or a test double.

@@ -11,19 +11,18 @@ use std::time::Duration;
 
 use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
-use trialnet_agent::registry::ClusterLocation;
 use trialnet_agent::wire::token::token_digest;
 use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
-use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider, env};
+use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider};
 
 pub use self::created_cluster::CreatedCluster;
 pub(crate) use self::pods::RunPods;
 pub(crate) use self::user_objects::UserObjects;
 use crate::api::access::{self, Activity, Feature};
-use crate::api::storage::{self, Pin};
+use crate::api::storage::{self, Storage};
 use crate::api::watch::{NamespaceView, Pod, PodError, PodWatcher};
 use crate::api::{Api, logs};
 use crate::credentials::{self, Credentials};
@@ -34,14 +33,9 @@ use crate::lifecycle::reaper::{self, Reaper};
 use crate::lifecycle::{kube_nodes, lease, node_agents, teardown};
 use crate::objects::RunScope;
 use crate::objects::images::{ComponentImages, Images};
-use crate::objects::lease::DEFAULT_EXPIRY;
 use crate::provider::{self, Cluster, Flags};
-use crate::{image, kubeconfig, objects};
+use crate::{image, objects};
 
-/// The file in the log directory that receives the reaper's stderr.
-const REAPER_LOG: &str = "trialnet.reaper.log";
-/// The longest interval between two renewals of a run's lease.
-const RENEWAL: Ms = Ms::secs(10);
 /// How long the API server must be unresponsive before the run fails with `infra/cluster-unreachable`.
 const API_LOST_AFTER: Duration = Duration::from_secs(8);
 
@@ -131,8 +125,7 @@ pub(crate) struct Environment {
     pub(crate) user_objects: UserObjects,
     /// Image pull credentials for the pods.
     credentials: Credentials,
-    /// The cluster node that all pods must run on, if the storage class works only there; usually `None`.
-    pin: Option<Pin>,
+    pub(crate) storage: Storage,
 }
 
 impl Run {
@@ -174,21 +167,25 @@ impl Run {
         let (cluster, reaper) = Box::pin(self.acquire_cluster()).await?;
         let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
         let has_kube_node_faults = !options.dedicated.is_empty() || options.outages;
-        for activity in activity.with_kube_nodes(has_kube_node_faults, &self.own_namespace) {
-            access::require(&api, activity, &options.features).await?;
+        // One review replaces about fifty. Another cluster may have an authorizer that denies single requests.
+        let is_admin = cluster.provider != Provider::Existing && access::is_cluster_admin(&api).await?;
+        if !is_admin {
+            for activity in activity.with_kube_nodes(has_kube_node_faults, &self.own_namespace) {
+                access::require(&api, activity, &options.features).await?;
+            }
         }
         let credentials = credentials::read(&api, &settings.pull_secrets).await?;
-        let mut pin = None;
+        let mut storage = Storage::default();
         // A run on attached pods gets here only once it has chosen its node agents.
         if let Activity::Run(_) | Activity::SharedNamespace(_) = activity {
             if options.agent_requirements.any() {
                 node_agents::choose(&api, &options.run_id, self.scope.shared_namespace()).await?;
             }
             if options.features.contains(&Feature::Volumes) {
-                pin = storage::check(&api, settings.storage_class.as_deref()).await?.pin;
+                storage = storage::check(&api, settings.storage_class.as_deref()).await?;
             }
         }
-        if let Some(pin) = pin.as_ref().filter(|_| options.kube_node_demand.total > 0) {
+        if let Some(pin) = storage.pin.as_ref().filter(|_| options.kube_node_demand.total > 0) {
             return Err(pin.conflict());
         }
         self.record_milestone(Milestone::ClusterConnected);
@@ -205,19 +202,22 @@ impl Run {
             reaper,
             control_token: hex::encode(rand::random::<[u8; 32]>()),
             credentials,
-            pin,
+            storage,
         }))
     }
 
     /// Selects or creates the cluster, and starts the reaper.
     async fn acquire_cluster(&self) -> Result<(Cluster, Arc<Reaper>), InfraError> {
         let options = &self.options;
-        let attempt = options.flags.create.then(|| options.created_cluster.claim()).flatten();
-        let is_guest = options.flags.create && attempt.is_none();
-        let cluster = match is_guest {
-            true => options.created_cluster.wait_until_ready().await?,
-            false => provider::choose_async(&options.settings, &options.flags).await?,
-        };
+        let mut cluster = provider::choose_async(&options.settings, &options.flags).await?;
+        let mut attempt = None;
+        if cluster.created && !options.flags.has_created(&cluster) {
+            attempt = options.created_cluster.claim();
+            if attempt.is_none() {
+                cluster = options.created_cluster.wait_until_ready().await?;
+            }
+        }
+        let is_guest = cluster.created && attempt.is_none();
         if options.outages {
             kube_nodes::check_outage_supported(&cluster)?;
         }
@@ -257,27 +257,11 @@ impl Run {
         let KubernetesOptions { exe, run_dir, .. } = &self.options;
         let logs = run_dir.join("logs");
         fs_err::create_dir_all(&logs).context(InfraCode::RunDirectory, "cannot create the log directory")?;
-        let expiry = expiry()?;
-        let setup = reaper::Setup {
-            run: self.options.run_id.clone(),
-            scenario: self.options.scenario.clone(),
-            owner: std::process::id(),
-            run_dir: run_dir.clone(),
-            state_dir: crate::state_dir().context(InfraCode::SupervisorSetup, "cannot open the run registry")?,
-            cluster: ClusterLocation {
-                kubeconfig: cluster.kubeconfig.clone(),
-                kubeconfig_files: kubeconfig::files(cluster.kubeconfig.as_deref()),
-                context: cluster.context.clone(),
-                namespace: self.own_namespace.clone(),
-                shared_namespace: self.scope.shared_namespace().map(str::to_owned),
-                created: cluster.created.then(|| cluster.name.clone()),
-                is_guest,
-            },
-            expiry,
-            renewal: Ms(expiry.0 / 4).min(RENEWAL),
-            background_deletion: self.options.flags.background_deletion,
-        };
-        let reaper = Reaper::spawn(exe, &logs.join(REAPER_LOG), setup, self.records.clone()).await?;
+        let mut setup = reaper::Setup::new(&self.options.run_id, &self.options.scenario, run_dir, cluster)?;
+        setup.cluster.shared_namespace = self.scope.shared_namespace().map(str::to_owned);
+        setup.cluster.is_guest = is_guest;
+        setup.background_deletion = self.options.flags.background_deletion;
+        let reaper = Reaper::spawn(exe, &logs.join(reaper::LOG), setup, self.records.clone()).await?;
         Ok(Arc::clone(self.reaper.get_or_init(|| reaper.into())))
     }
 
@@ -349,7 +333,7 @@ impl Drop for Run {
 
 impl Environment {
     /// Builds and loads the images for the node `specs`, and for the `later` specs that upgrades will switch to. The
-    /// first call then creates the run's lease and namespace.
+    /// first call meanwhile creates the run's lease and namespace.
     ///
     /// Returns the settings for building the Kubernetes objects of `specs`, and the images of each spec in `later`.
     pub(crate) async fn object_options(
@@ -360,14 +344,14 @@ impl Environment {
         let own = self.options.clone();
         let mut groups = vec![specs.to_vec()];
         groups.extend(later.iter().map(|spec| vec![spec.clone()]));
-        let prepare = Images::prepare(
+        let build = Images::build(
             (&self.cluster, self.api.client()),
             &own.settings,
             &own.exe,
             own.has_own_chains,
             groups,
         );
-        let (built, mut images) = Box::pin(prepare).await?;
+        let (built, mut images) = Box::pin(build).await?;
         let mut options = objects::Options {
             run: own.run_id,
             scenario: own.scenario,
@@ -379,8 +363,8 @@ impl Environment {
             persistence: own.persistence,
             fault_lease: own.fault_lease,
             arch: built.required_arch(),
-            own_image: built.agent,
-            images: images.remove(0),
+            own_image: built.agent.clone(),
+            images: images[0].clone(),
             credentials: self.credentials.clone(),
             voting: own.voting,
             min_available: own.min_available,
@@ -389,21 +373,22 @@ impl Environment {
             reveals_secrets: true,
             reserved_kube_nodes: objects::ReservedKubeNodes::default(),
             relay_pods: 0,
-            pinned_to: self.pin.as_ref().map(|pin| pin.hostname.clone()),
+            pinned_to: self.storage.pin.as_ref().map(|pin| pin.hostname.clone()),
             shapes: Vec::new(),
             token_digest: token_digest(&self.control_token),
             expires: None,
         };
         let lease = self
             .lease
-            .get_or_try_init(|| Box::pin(self.create_lease(options.clone())))
-            .await?;
-        options.lease_uid.clone_from(&lease.lease_uid);
-        Ok((options, images))
+            .get_or_try_init(|| Box::pin(self.create_lease(options.clone())));
+        let (loaded, lease) = tokio::join!(Box::pin(built.load(&self.cluster, &images)), lease);
+        loaded?;
+        options.lease_uid.clone_from(&lease?.lease_uid);
+        Ok((options, images.split_off(1)))
     }
 
     async fn create_lease(&self, mut options: objects::Options) -> Result<objects::Options, InfraError> {
-        if let Some(gap) = lease::create(&self.api, &mut options, expiry()?).await? {
+        if let Some(gap) = lease::create(&self.api, &mut options, lease::expiry()?).await? {
             gap.log();
         }
         Ok(options)
@@ -420,7 +405,7 @@ impl Environment {
             return Ok(());
         }
         let options = objects::Options {
-            expires: Some(objects::expires_in(expiry()?)),
+            expires: Some(objects::expires_in(lease::expiry()?)),
             ..self.lease_options().clone()
         };
         lease::create_namespace(&self.api, &options).await?;
@@ -481,15 +466,6 @@ pub(crate) fn in_context(error: InfraError, context: Option<&str>) -> InfraError
         Some(prefix) if !error.message().contains(&prefix) => error.prefixed(&prefix),
         _ => error,
     }
-}
-
-/// Returns how long a lease outlives its last renewal: [`DEFAULT_EXPIRY`], unless an environment variable overrides it.
-fn expiry() -> Result<Ms, InfraError> {
-    let configured = env::expiry().context(
-        InfraCode::SupervisorSetup,
-        "an environment variable sets an invalid expiry time for the run's namespace",
-    )?;
-    Ok(configured.unwrap_or(DEFAULT_EXPIRY))
 }
 
 /// Returns the run's owner as `user@host pid`, for people who inspect the cluster.

@@ -169,6 +169,7 @@ async fn prepare_image(env: &Environment, spec: &WorkerSpec) -> Result<Image, In
             name: name.clone(),
             program: None,
             pull: env.options.settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
+            has_agent: false,
         });
     }
     if env.cluster.provider == Provider::Existing {
@@ -184,6 +185,7 @@ async fn prepare_image(env: &Environment, spec: &WorkerSpec) -> Result<Image, In
         name: built.tag,
         program: None,
         pull: PullPolicy::Never,
+        has_agent: false,
     })
 }
 

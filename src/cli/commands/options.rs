@@ -91,8 +91,8 @@ impl ClusterArgs {
 /// Creates a cluster for the runs of a command.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct CreateArg {
-    /// Create a kind cluster for each run, and delete it afterwards. With --cluster, create that cluster only if it is
-    /// missing, and keep it for later runs.
+    /// Create a kind cluster, and delete it afterwards. The runs of a suite share it. With --cluster, create that
+    /// cluster only if it is missing, and keep it for later runs.
     #[arg(long, conflicts_with_all = ["context", "allow_remote", "namespace"], help_heading = "Cluster")]
     create: bool,
 }

@@ -121,6 +121,7 @@ fn render_agents(args: &RenderArgs, plan: &Plan) -> Result<String, CommandError>
             name,
             program: None,
             pull: settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
+            has_agent: true,
         },
         components: BTreeMap::new(),
     };
@@ -281,6 +282,7 @@ mod tests {
             name: "image".to_owned(),
             program: Some("node".to_owned()),
             pull: PullPolicy::Never,
+            has_agent: true,
         };
         let mut components = BTreeMap::new();
         for spec in specs {

@@ -1,6 +1,7 @@
 //! `trialnet run`: runs scenarios sequentially or concurrently, once or repeatedly.
 
 mod attempt;
+mod cluster;
 mod queue;
 
 use std::io::Write as _;
@@ -249,7 +250,7 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, suite
     let mut exit_code = exit::PASSED;
     // Without runs, `--until-fail` would repeat nothing forever.
     if !runs.is_empty() {
-        exit_code = Box::pin(queue::run_all(args, runs, options, suite, ui)).await;
+        exit_code = Box::pin(cluster::run_all(args, runs, options, suite, ui)).await;
     }
     suite.finish(SuiteEnd {
         exit_code,

@@ -121,6 +121,7 @@ const MANAGE: &[&str] = &["get", "list", "create", "patch", "delete"];
 
 const LEASE: Permission = allow("jobs.batch", MANAGE, "the lease, whose expiry removes a killed run");
 const EVICTION: Permission = allow("pods/eviction", &["create"], "eviction faults").only_for(Feature::Eviction);
+const EVERYTHING: Permission = allow("*.*", &["*"], "any run").scope(Scope::Cluster);
 const DELETE_NAMESPACE: Permission = allow("namespaces", &["delete"], "removing the run's namespace");
 
 /// The permissions for a network's objects in any namespace. Kubernetes' `admin` role includes them.
@@ -373,6 +374,11 @@ pub async fn find_missing(
 /// `infra/cluster-forbidden`, naming each missing verb and resource; otherwise see [`find_missing`].
 pub async fn require(api: &Api, activity: Activity<'_>, features: &BTreeSet<Feature>) -> Result<(), InfraError> {
     reject_missing(activity, &find_missing(api, activity, features).await?)
+}
+
+/// Returns whether the credentials may use every verb on every resource of the cluster.
+pub(crate) async fn is_cluster_admin(api: &Api) -> Result<bool, Failure> {
+    is_allowed(&api.with_timeout(REVIEW_TIMEOUT), EVERYTHING, "*", None).await
 }
 
 /// Fails unless all `missing` permissions for `activity` are optional.

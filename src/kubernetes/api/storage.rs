@@ -21,6 +21,10 @@ const DEFAULT_CLASS: [&str; 2] = [
 /// The advice for a claim that gets no volume.
 pub(crate) const CLASS_HELP: &str =
     "set `storage_class` in [backend.kubernetes], or `persistence = \"ephemeral\"` in [network]";
+/// The provisioner of the default class of kind, k3d and Rancher Desktop.
+const LOCAL_PATH: &str = "rancher.io/local-path";
+/// The binding mode in which a claim gets its volume only once it has a cluster node.
+const DELAYED: &str = "WaitForFirstConsumer";
 const MINIKUBE_HOSTPATH: &str = "k8s.io/minikube-hostpath";
 /// The label that is `true` on the cluster node where minikube runs its storage provisioner.
 const PRIMARY: &str = "minikube.k8s.io/primary";
@@ -46,6 +50,8 @@ pub struct Storage {
     pub class: Option<String>,
     /// The cluster node that all pods must run on, if the volumes are writable only there.
     pub pin: Option<Pin>,
+    /// The name of the cluster's only node, if the class creates a volume there once a claim names that node.
+    pub only_host: Option<String>,
 }
 
 /// Checks that claims of the `requested` class, or else of the default class, can get volumes. What the credentials may
@@ -70,6 +76,7 @@ pub async fn check(api: &Api, requested: Option<&str>) -> Result<Storage, InfraE
         return Ok(Storage {
             class: Some(class.name_any()),
             pin,
+            only_host: if_allowed(find_only_host(api, class).await)?.flatten(),
         });
     }
     // A claim can also bind a volume that an administrator has created.
@@ -81,6 +88,15 @@ pub async fn check(api: &Api, requested: Option<&str>) -> Result<Storage, InfraE
         true => Ok(Storage::default()),
         false => Err(missing_class(requested, &classes)),
     }
+}
+
+/// Returns [`Storage::only_host`] for a `class`.
+async fn find_only_host(api: &Api, class: &StorageClass) -> Result<Option<String>, Failure> {
+    if class.provisioner != LOCAL_PATH || class.volume_binding_mode.as_deref() != Some(DELAYED) {
+        return Ok(None);
+    }
+    let nodes = api.list::<Node>(None, "").await?;
+    Ok(nodes.iter().exactly_one().ok().map(ResourceExt::name_any))
 }
 
 fn if_allowed<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
@@ -154,7 +170,7 @@ mod tests {
         let default = json!({ DEFAULT_CLASS[1]: "true" });
         let classes = json!([
             { "metadata": { "name": "standard", "annotations": default }, "provisioner": MINIKUBE_HOSTPATH },
-            { "metadata": { "name": "local-path" }, "provisioner": "rancher.io/local-path" },
+            { "metadata": { "name": "local-path" }, "provisioner": LOCAL_PATH, "volumeBindingMode": DELAYED },
         ]);
         let node = |index: usize| {
             let labels = json!({ PRIMARY: (index == 0).to_string(), HOSTNAME: format!("host-{index}") });
@@ -186,6 +202,18 @@ mod tests {
         ] {
             let found = check(&minikube(nodes), class).await.unwrap();
             assert_eq!(found.pin.as_ref(), expected, "{nodes} nodes, {class:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_host_of_local_volumes_is_known_only_in_a_cluster_with_one_node() {
+        for (nodes, class, expected) in [
+            (1, "local-path", Some("node-0")),
+            (2, "local-path", None),
+            (1, "standard", None),
+        ] {
+            let found = check(&minikube(nodes), Some(class)).await.unwrap();
+            assert_eq!(found.only_host.as_deref(), expected, "{nodes} nodes, {class}");
         }
     }
 

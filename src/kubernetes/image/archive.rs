@@ -1,12 +1,15 @@
-//! Writes image archives: the layer (a tar of the files) and the Docker archive around it. Both are streamed, never
+//! Writes image archives: the layers (tars of files) and the Docker archive around them. Both are streamed, never
 //! held in memory.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
 use sha2::{Digest as _, Sha256};
 use tar::{EntryType, Header};
+use trialnet_model::sync::lock;
 
 use super::elf::FilePrefix;
 
@@ -28,43 +31,76 @@ pub(super) struct LayerDigest {
     pub length: u64,
 }
 
-const BLOCK: u64 = 512;
-
-/// Computes a layer's digest without storing the layer.
-pub(super) fn layer_digest(files: &Files) -> io::Result<LayerDigest> {
-    let mut sink = HashingWriter::new(io::sink());
-    write_layer(&mut sink, files)?;
-    Ok(sink.finish())
+/// One layer of an image.
+#[derive(Clone, Debug)]
+pub(super) struct Layer {
+    pub files: Files,
+    pub digest: LayerDigest,
 }
 
-/// Writes a Docker archive: `manifest.json`, the configuration and the layer.
-pub(super) fn write(
-    out: impl Write,
-    tag: &str,
-    config: &[u8],
-    files: &Files,
-    expected: &LayerDigest,
-) -> io::Result<()> {
+const BLOCK: u64 = 512;
+
+impl Layer {
+    /// Computes the digest of a layer with these files, unless this process has done so and none of them has changed.
+    pub(super) fn new(files: Files) -> io::Result<Self> {
+        static DIGESTS: Mutex<BTreeMap<String, LayerDigest>> = Mutex::new(BTreeMap::new());
+        let key = describe(&files)?;
+        // The lock is held while hashing, so that runs that start together hash a binary once.
+        let digest = match lock(&DIGESTS).entry(key) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(entry) => {
+                let mut sink = HashingWriter::new(io::sink());
+                write_layer(&mut sink, &files)?;
+                entry.insert(sink.finish()).clone()
+            }
+        };
+        Ok(Self { files, digest })
+    }
+
+    fn name(&self) -> String {
+        format!("{}/layer.tar", self.digest.sha256)
+    }
+
+    /// Writes the layer, and fails unless it still has its digest.
+    fn write(&self, out: &mut impl Write) -> io::Result<()> {
+        let mut hashing = HashingWriter::new(out);
+        write_layer(&mut hashing, &self.files)?;
+        if hashing.finish() != self.digest {
+            return Err(io::Error::other(
+                "a binary was changed while its image was being written",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns a text that changes with any of the `files`, without reading them.
+fn describe(files: &Files) -> io::Result<String> {
+    let mut lines = Vec::new();
+    for (path, (mode, content)) in files {
+        let content = match content {
+            Content::Part(part) => part.version()?,
+            Content::Directory | Content::Text(_) => format!("{content:?}"),
+        };
+        lines.push(format!("{path:?} {mode} {content}"));
+    }
+    Ok(lines.join("\n"))
+}
+
+/// Writes a Docker archive: `manifest.json`, the configuration and the layers, the lowest first.
+pub(super) fn write(out: impl Write, tag: &str, config: &[u8], layers: &[Layer]) -> io::Result<()> {
     let mut out = io::BufWriter::with_capacity(1 << 18, out);
     let config_name = format!("{}.json", hex::encode(Sha256::digest(config)));
-    let layer_name = format!("{}/layer.tar", expected.sha256);
-    let manifest = serde_json::json!([{ "Config": config_name, "RepoTags": [tag], "Layers": [layer_name] }]);
+    let layer_names: Vec<_> = layers.iter().map(Layer::name).collect();
+    let manifest = serde_json::json!([{ "Config": config_name, "RepoTags": [tag], "Layers": layer_names }]);
     let manifest = manifest.to_string().into_bytes();
     write_entry(&mut out, "manifest.json", manifest.len() as u64, |out| {
         out.write_all(&manifest)
     })?;
     write_entry(&mut out, &config_name, config.len() as u64, |out| out.write_all(config))?;
-    write_entry(&mut out, &layer_name, expected.length, |out| {
-        let mut hashing = HashingWriter::new(out);
-        write_layer(&mut hashing, files)?;
-        if hashing.finish() == *expected {
-            Ok(())
-        } else {
-            Err(io::Error::other(
-                "a binary was changed while its image was being written",
-            ))
-        }
-    })?;
+    for layer in layers {
+        write_entry(&mut out, &layer.name(), layer.digest.length, |out| layer.write(out))?;
+    }
     out.write_all(&[0; 2 * BLOCK as usize])?;
     out.flush()
 }

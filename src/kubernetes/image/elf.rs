@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -51,6 +51,18 @@ impl FilePrefix {
             offset: self.header.len() as u64,
         };
         self.header.as_slice().chain(rest).take(self.length)
+    }
+
+    /// Returns a text that identifies the file, and changes when the file does.
+    pub(super) fn version(&self) -> io::Result<String> {
+        let status = self.file.metadata()?;
+        let changed = (status.ctime(), status.ctime_nsec());
+        Ok(format!(
+            "{} {} {} {changed:?}",
+            status.dev(),
+            status.ino(),
+            status.len()
+        ))
     }
 }
 

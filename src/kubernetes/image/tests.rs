@@ -25,7 +25,7 @@ fn unpack(image: &BuiltImage) -> (tempfile::TempDir, Vec<u8>) {
         }
         names.push(name);
     }
-    assert_eq!(names.len(), 3, "{names:?}");
+    assert_eq!(names.len(), 2 + image.layers.len(), "{names:?}");
     (dir, bytes)
 }
 
@@ -93,8 +93,28 @@ fn a_static_agent_is_the_only_file_in_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let exe = cc(dir.path(), "agent", "void _start() {}", &["-static", "-nostdlib"]);
     let image = from_agent(&exe).unwrap();
-    let files: Vec<_> = image.files.keys().filter(|path| path.starts_with(AGENT_DIR)).collect();
+    let files: Vec<_> = image.layers[0]
+        .files
+        .keys()
+        .filter(|path| path.starts_with(AGENT_DIR))
+        .collect();
     assert_eq!(files, [Path::new(AGENT_PATH)]);
+}
+
+#[test]
+fn an_image_with_the_agent_shares_its_layer_and_changes_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let exe = cc(dir.path(), "program", "void _start() {}", &["-static", "-nostdlib"]);
+    let (agent, plain) = (from_agent(&exe).unwrap(), from_binary(&exe, None, "").unwrap());
+    let both = plain.clone().with_agent(&agent);
+    assert_eq!(both.layers[0].digest, agent.layers[0].digest);
+    let (root, _) = unpack(&both);
+    for path in [AGENT_PATH, &both.program] {
+        assert!(root.path().join(&path[1..]).is_file(), "{path}");
+    }
+    // The digest that this process has computed must not be used for the changed file.
+    fs::write(&exe, [fs::read(&exe).unwrap(), vec![1]].concat()).unwrap();
+    assert_ne!(plain.with_agent(&from_agent(&exe).unwrap()).tag, both.tag);
 }
 
 #[test]
@@ -135,7 +155,7 @@ fn image_has_a_user_and_tmp_directory() {
         !root.path().join("lib").exists() && !root.path().join("lib64").exists(),
         "it is static"
     );
-    let config: serde_json::Value = serde_json::from_slice(&image.config).unwrap();
+    let config: serde_json::Value = serde_json::from_slice(&image.config()).unwrap();
     assert_eq!(config["config"]["User"], "1000:1000");
     assert_eq!(
         config["config"]["Entrypoint"],

@@ -68,8 +68,12 @@ async fn remove_objects(api: &Api, run: &str, cluster: &ClusterLocation, timeout
 /// Deletes a run's namespace and pods, and releases what it holds outside the namespace. Returns `true` if Kubernetes
 /// will remove the rest by itself, which matters because a CI runner kills the reaper when its job ends.
 pub(super) async fn begin_removal(run: &str, cluster: &ClusterLocation, timeout: Duration) -> bool {
+    let deletes_cluster = cluster.created.is_some() && !cluster.is_guest;
     // In a shared namespace, the next run may need this run's part of the quota.
-    let (None, None, Ok(api)) = (&cluster.created, &cluster.shared_namespace, connect(cluster).await) else {
+    if deletes_cluster || cluster.shared_namespace.is_some() {
+        return false;
+    }
+    let Ok(api) = connect(cluster).await else {
         return false;
     };
     let (has_begun, agents, left) = tokio::join!(

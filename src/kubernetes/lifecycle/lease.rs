@@ -15,9 +15,11 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::IPAddress;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
-use trialnet_model::Ms;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::{Ms, env};
 
 use crate::api::{Api, Cause, Failure, access, is_terminating};
+use crate::objects::lease::DEFAULT_EXPIRY;
 use crate::objects::{self, EXPIRES, LEASE, Options, RUN, RunScope, expires_in};
 
 /// Why a cluster may not remove all of an abandoned run by itself.
@@ -42,6 +44,15 @@ impl CleanupGap {
             Self::NoIpAddress => tracing::debug!("{self}"),
         }
     }
+}
+
+/// Returns how long a lease outlives its last renewal: [`DEFAULT_EXPIRY`], unless an environment variable overrides it.
+pub(crate) fn expiry() -> Result<Ms, InfraError> {
+    let configured = env::expiry().context(
+        InfraCode::SupervisorSetup,
+        "an environment variable sets an invalid expiry time for the run's namespace",
+    )?;
+    Ok(configured.unwrap_or(DEFAULT_EXPIRY))
 }
 
 /// Creates the lease and, unless the run's namespace is shared, that namespace. Sets [`Options::lease_uid`].

@@ -35,9 +35,14 @@ use super::rescue::Rescue;
 use super::{kube_nodes, lease, teardown};
 use crate::api::Api;
 use crate::api::deletions::{lease_ended, namespace_deleted};
-use crate::objects::RunScope;
-use crate::provider;
+use crate::kubeconfig;
+use crate::objects::{RunScope, namespace_name};
+use crate::provider::{self, Cluster};
 
+/// The name of the file that receives the reaper's stderr.
+pub(crate) const LOG: &str = "trialnet.reaper.log";
+/// The longest interval between two renewals of a run's lease.
+const RENEWAL: Ms = Ms::secs(10);
 /// How long the API server must be unresponsive before trialnet stops waiting for the reaper to delete the namespace.
 const API_LOST_AFTER: Duration = Duration::from_secs(4);
 /// Timeout for the reaper process to answer any request except `Teardown`; long enough for a busy host.
@@ -82,6 +87,31 @@ pub struct Setup {
 }
 
 impl Setup {
+    /// Describes a run of this process that has a namespace of its own, and that deletes `cluster` if it is to be
+    /// created.
+    pub(crate) fn new(run: &str, scenario: &str, run_dir: &Path, cluster: &Cluster) -> Result<Self, InfraError> {
+        let expiry = lease::expiry()?;
+        Ok(Self {
+            run: run.to_owned(),
+            scenario: scenario.to_owned(),
+            owner: std::process::id(),
+            run_dir: run_dir.to_owned(),
+            state_dir: crate::state_dir().context(InfraCode::SupervisorSetup, "cannot open the run registry")?,
+            cluster: ClusterLocation {
+                kubeconfig: cluster.kubeconfig.clone(),
+                kubeconfig_files: kubeconfig::files(cluster.kubeconfig.as_deref()),
+                context: cluster.context.clone(),
+                namespace: namespace_name(scenario, run),
+                shared_namespace: None,
+                created: cluster.created.then(|| cluster.name.clone()),
+                is_guest: false,
+            },
+            expiry,
+            renewal: Ms(expiry.0 / 4).min(RENEWAL),
+            background_deletion: false,
+        })
+    }
+
     async fn clean_up(&self, timeout: Duration) -> Vec<String> {
         clean_up(&self.state_dir, &self.run, &self.cluster, timeout).await
     }
@@ -197,7 +227,10 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     let cluster = &setup.cluster;
     let (begun, has_begun) = tokio::sync::oneshot::channel();
     let mut cleaning = Box::pin(async {
-        if setup.background_deletion && begin_removal(&setup.run, cluster, timeout.duration()).await {
+        if cluster.is_guest {
+            // Other runs may go on using the cluster, so the pods must end now. The rest disappears with the cluster.
+            begin_removal(&setup.run, cluster, timeout.duration()).await;
+        } else if setup.background_deletion && begin_removal(&setup.run, cluster, timeout.duration()).await {
             // From here on the run is no longer active, and `trialnet ps` shows its namespace as terminating.
             registry::remove_cluster_run(&setup.state_dir, &setup.run);
             _ = begun.send(());
@@ -403,7 +436,7 @@ impl Reaper {
         self.main.pid()
     }
 
-    /// Returns whether the run is in a kind cluster (`--create`) that the reaper of another network deletes.
+    /// Returns whether the run is in a kind cluster (`--create`) that another reaper deletes.
     pub(crate) const fn is_guest(&self) -> bool {
         self.launcher.setup.cluster.is_guest
     }

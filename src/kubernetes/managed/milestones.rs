@@ -4,22 +4,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use trialnet_model::NodeName;
 use trialnet_model::record::{Milestone, Record};
 
+use super::claims;
 use crate::api::watch::{Container, Pod, State};
 use crate::run::RunPods;
 
-/// The shortest interval between two listings of the claims, which trialnet has no permission to watch.
-const CLAIM_POLL: Duration = Duration::from_millis(200);
 /// The shortest interval between two checks of what the pods are waiting for.
 const WAIT_POLL: Duration = Duration::from_millis(100);
 
-/// Records the progress of the pods of `nodes`, until their containers run.
-pub(super) async fn record(pods: Arc<RunPods>, nodes: Vec<NodeName>) {
-    tokio::join!(record_milestones(&pods, &nodes), record_waits(&pods, &nodes));
+/// Records the progress of the pods of `nodes`, until their containers run. `has_volumes` says whether their claims
+/// were bound before the pods were created.
+pub(super) async fn record(pods: Arc<RunPods>, nodes: Vec<NodeName>, has_volumes: bool) {
+    tokio::join!(
+        record_milestones(&pods, &nodes, has_volumes),
+        record_waits(&pods, &nodes)
+    );
 }
 
 /// Records what each pod is waiting for, whenever that changes.
@@ -70,16 +72,18 @@ fn describe_wait(pod: Option<&Pod>) -> Option<String> {
 }
 
 /// Records when the pods of `nodes` exist, have their volumes, and are scheduled.
-async fn record_milestones(pods: &RunPods, nodes: &[NodeName]) {
+async fn record_milestones(pods: &RunPods, nodes: &[NodeName], has_volumes: bool) {
     wait_for_pods(pods, nodes, |_| true).await;
     pods.record(Record::Milestone(Milestone::PodsCreated));
     let scheduled = || wait_for_pods(pods, nodes, |pod| pod.host.is_some());
-    // The scheduler binds a pod only after its volumes.
-    tokio::select! {
-        () = wait_for_claims(pods) => {}
-        () = scheduled() => {}
+    if !has_volumes {
+        // The scheduler binds a pod only after its volumes.
+        tokio::select! {
+            () = claims::wait_until_bound(&pods.api, &pods.scope) => {}
+            () = scheduled() => {}
+        }
+        pods.record(Record::Milestone(Milestone::VolumesBound));
     }
-    pods.record(Record::Milestone(Milestone::VolumesBound));
     scheduled().await;
     pods.record(Record::Milestone(Milestone::PodsScheduled));
 }
@@ -93,18 +97,10 @@ async fn wait_for_pods(pods: &RunPods, nodes: &[NodeName], holds: fn(&Pod) -> bo
     }
 }
 
-async fn wait_for_claims(pods: &RunPods) {
-    let is_bound = |claim: &PersistentVolumeClaim| claim.spec.iter().any(|spec| spec.volume_name.is_some());
-    let begun = Instant::now();
-    while !(pods.api.list(Some(&pods.scope.namespace), &pods.scope.selector()).await)
-        .is_ok_and(|claims| claims.iter().all(is_bound))
-    {
-        sleep(CLAIM_POLL.max(begun.elapsed() / 10)).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
 
     #[test]

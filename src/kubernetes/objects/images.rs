@@ -12,6 +12,7 @@ use trialnet_tasks as tasks;
 use super::Image;
 use crate::image::{self, Agent, BuiltImage, Platform};
 use crate::provider::Cluster;
+use crate::recent::Recent;
 
 /// The image of each node component, by (node, component). Components that run the trialnet binary have no entry.
 pub type ComponentImages = BTreeMap<(NodeName, String), Image>;
@@ -28,9 +29,13 @@ pub struct Images {
     pull: PullPolicy,
     /// The `images` setting: the images that replace binaries, by the binary's file name.
     replacements: BTreeMap<String, String>,
-    /// The images built so far, by the host path of their binary and its `LD_LIBRARY_PATH`. The path of trialnet's own
-    /// image is [`AGENT_PATH`].
+    /// The images built so far, by the host path of their binary and its `LD_LIBRARY_PATH`. Trialnet's own image has
+    /// the [`agent_key`].
     built: BTreeMap<(PathBuf, String), BuiltImage>,
+}
+
+fn agent_key() -> (PathBuf, String) {
+    (AGENT_PATH.into(), String::new())
 }
 
 impl Images {
@@ -51,9 +56,7 @@ impl Images {
         let (name, agent_pull) = match agent {
             Agent::Image(name) => (name, pull),
             Agent::Binary(path) | Agent::TestBinary(path) => {
-                let image = built
-                    .entry((AGENT_PATH.into(), String::new()))
-                    .or_insert(image::from_agent(&path)?);
+                let image = built.entry(agent_key()).or_insert(image::from_agent(&path)?);
                 (image.tag.clone(), PullPolicy::Never)
             }
         };
@@ -61,6 +64,7 @@ impl Images {
             name,
             program: None,
             pull: agent_pull,
+            has_agent: true,
         };
         Ok(Self {
             agent,
@@ -72,12 +76,12 @@ impl Images {
         })
     }
 
-    /// Builds the images that the node specs in `groups` need, and loads them into the cluster. Returns the new
-    /// `Images` and, for each group, the image of each of its components.
+    /// Builds the images that the node specs in `groups` need. Returns the new `Images` and, for each group, the image
+    /// of each of its components.
     ///
     /// # Errors
-    /// As [`Images::new`], [`Images::choose`] and [`image::load`].
-    pub async fn prepare(
+    /// As [`Images::new`] and [`Images::choose`].
+    pub async fn build(
         (cluster, client): (&Cluster, &kube::Client),
         settings: &Kubernetes,
         exe: &Path,
@@ -94,21 +98,30 @@ impl Images {
                 .collect::<Result<_, _>>()?;
             Ok::<_, InfraError>((images, chosen))
         });
-        let (images, chosen) = building
-            .await
-            .context(InfraCode::Internal, "cannot build the images")??;
-        let built: Vec<_> = images.built.values().cloned().collect();
-        image::load(cluster, &built).await?;
+        building.await.context(InfraCode::Internal, "cannot build the images")?
+    }
+
+    /// Loads the built images into the cluster, and those of the `chosen` ones that the host's container engine has.
+    /// Runs that need the same built images at about the same time share one check of the cluster nodes.
+    ///
+    /// # Errors
+    /// As [`image::load`].
+    pub async fn load(&self, cluster: &Cluster, chosen: &[ComponentImages]) -> Result<(), InfraError> {
+        static LOADED: Recent<(Cluster, Vec<String>), ()> = Recent::new();
+        let built: Vec<_> = self.built.values().cloned().collect();
+        let tags: Vec<_> = built.iter().map(|image| image.tag.clone()).collect();
+        let loading = Box::pin(image::load(cluster, &built));
+        LOADED.get_or_query((cluster.clone(), tags.clone()), loading).await?;
         let mut names = BTreeSet::new();
         for image in chosen.iter().flat_map(BTreeMap::values) {
-            if image.pull != PullPolicy::Always && built.iter().all(|built| built.tag != image.name) {
+            if image.pull != PullPolicy::Always && !tags.contains(&image.name) {
                 names.insert(&image.name);
             }
         }
         for name in names {
             Box::pin(image::copy_from_host(cluster, name)).await?;
         }
-        Ok((images, chosen))
+        Ok(())
     }
 
     /// Returns the `kubernetes.io/arch` that pods must select; `None` if any cluster node can run the images.
@@ -133,6 +146,35 @@ impl Images {
         Ok(images)
     }
 
+    /// Returns an image that the scenario names, in which `program` is the chain's binary.
+    fn named(&self, name: &str, program: &str) -> Image {
+        Image {
+            name: name.to_owned(),
+            program: Some(program.to_owned()),
+            pull: self.pull,
+            has_agent: false,
+        }
+    }
+
+    /// Returns the image of the host's binary at `path`. It includes the agent, if that comes from the host too.
+    fn build_from(&mut self, path: PathBuf, library_path: String) -> Result<Image, InfraError> {
+        let key = (path, library_path);
+        if !self.built.contains_key(&key) {
+            let mut image = image::from_binary(&key.0, None, &key.1)?;
+            if let Some(agent) = self.built.get(&agent_key()) {
+                image = image.with_agent(agent);
+            }
+            self.built.insert(key.clone(), image);
+        }
+        let built = &self.built[&key];
+        Ok(Image {
+            name: built.tag.clone(),
+            program: Some(built.program.clone()),
+            pull: PullPolicy::Never,
+            has_agent: self.built.contains_key(&agent_key()),
+        })
+    }
+
     fn choose_for(&mut self, component: &Component) -> Result<Option<Image>, InfraError> {
         let is_devnode = component.args.first().is_some_and(|arg| arg == "devnode");
         if self.agent_lacks_chains && component.program == Program::Trialnet && !is_devnode {
@@ -155,16 +197,12 @@ impl Images {
         else {
             return Ok(None);
         };
-        let chosen = |name: &str, program: &str, pull| {
-            let (name, program) = (name.to_owned(), Some(program.to_owned()));
-            Ok(Some(Image { name, program, pull }))
-        };
         if let Some(name) = component
             .program
             .file_name()
             .and_then(|name| self.replacements.get(name))
         {
-            return chosen(name, program, self.pull);
+            return Ok(Some(self.named(name, program)));
         }
         let Platform { can_load, arch, .. } = &self.platform;
         let on_host = match binary.as_deref().filter(|_| *can_load) {
@@ -175,15 +213,10 @@ impl Images {
         let is_unusable = |path: &Path| image::is_foreign(path, arch) || (image.is_some() && image::is_script(path));
         if let Some(path) = on_host.clone().ok().filter(|path| !is_unusable(path)) {
             let library_path = component.env.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
-            let key = (path, library_path);
-            if !self.built.contains_key(&key) {
-                (self.built).insert(key.clone(), image::from_binary(&key.0, None, &key.1)?);
-            }
-            let built = &self.built[&key];
-            return chosen(&built.tag, &built.program, PullPolicy::Never);
+            return self.build_from(path, library_path).map(Some);
         }
         if let Some(name) = image {
-            return chosen(name, program, self.pull);
+            return Ok(Some(self.named(name, program)));
         }
         let binary = binary.as_deref().unwrap_or(program);
         let (code, message, help) = match on_host {
@@ -274,6 +307,7 @@ mod tests {
         assert_eq!((local.built.len(), chosen.len()), (1, 2));
         let image = &chosen[&("a-1".to_owned(), "core".to_owned())];
         assert!(image.name.starts_with("trialnet.local/true:") && image.pull == PullPolicy::Never);
+        assert!(!image.has_agent, "the agent's image comes from a registry");
         assert_eq!(local.required_arch(), Some(kind().arch));
 
         let mut remote = images(Platform::assume(Provider::Existing), Some(PullPolicy::Always));

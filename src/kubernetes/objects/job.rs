@@ -111,17 +111,14 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     }
     volumes.push(json!({ "name": "trialnet-spec", "secret": { "secretName": options.scope.name(&name) } }));
     mounts.push(pod::read_only_mount("trialnet-spec", pod::SPEC));
-    let foreign = image.name != options.own_image.name;
-    if foreign {
-        mounts.extend(pod::foreign_mounts());
-        volumes.extend(pod::foreign_volumes());
-    }
+    mounts.extend(pod::image_mounts(image, false, options));
     let command = pod::agent_command(&[runner::SUBCOMMAND, "--job", &format!("{}/{SPEC_FILE}", pod::SPEC)]);
     let fields = json!({ "name": CONTAINER, "command": command, "volumeMounts": mounts });
-    let container = pod::restricted_container(image, job.user, fields);
+    let containers = [pod::restricted_container(image, job.user, fields)];
+    volumes.extend(pod::image_volumes(&containers));
     let mut object = json!({
         "metadata": meta(&name, options),
-        "spec": pod::restricted_pod(options, &[container], &volumes, foreign),
+        "spec": pod::restricted_pod(options, &containers, &volumes),
     });
     object["metadata"]["labels"][JOB] = name.into();
     object["spec"]["restartPolicy"] = "Never".into();
@@ -171,6 +168,7 @@ mod tests {
             name: "trialnet.local/chaind:0".into(),
             program: Some("/bin/chaind".into()),
             pull: PullPolicy::Never,
+            has_agent: false,
         };
         let options = options(&[]);
         let pod = pod(&job, &image, &options).value;

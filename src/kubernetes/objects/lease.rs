@@ -15,7 +15,7 @@ pub const DEFAULT_EXPIRY: Ms = Ms::secs(120);
 pub fn job(options: &Options, expiry: Ms) -> Manifest {
     // No pod is created, but admission policies check the template.
     let container = pod::restricted_container(&options.own_image, None, json!({ "name": containers::AGENT }));
-    let mut spec = pod::restricted_pod(options, &[container], &[], false);
+    let mut spec = pod::restricted_pod(options, &[container], &[]);
     spec["restartPolicy"] = "Never".into();
     let mut metadata = meta(LEASE, options);
     metadata["annotations"] = json!({ OWNER: options.owner, EXPIRES: options.expires });

@@ -68,6 +68,11 @@ impl Manifest {
         self.value["metadata"]["namespace"].as_str()
     }
 
+    /// Returns whether the object is a pod, or creates pods.
+    pub(crate) fn is_workload(&self) -> bool {
+        matches!(self.kind(), "StatefulSet" | "Pod" | "Job" | "Deployment" | "DaemonSet")
+    }
+
     /// Returns the value of one of the object's labels.
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
         self.value["metadata"]["labels"][key].as_str()

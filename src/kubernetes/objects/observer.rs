@@ -71,7 +71,7 @@ pub fn objects(observer: &Observer, addresses: &Addresses, options: &Options) ->
         json!({ "name": "trialnet-spec", "configMap": { "name": metadata["name"] } }),
         json!({ "name": "trialnet-state", "emptyDir": { "sizeLimit": SPOOL_SIZE_LIMIT } }),
     ];
-    let pod = pod::restricted_pod(options, &[container], &volumes, false);
+    let pod = pod::restricted_pod(options, &[container], &volumes);
     let set = pod::stateful_set(&metadata, json!({ OBSERVER: "true" }), &pod, options);
     Ok(vec![
         options.build::<ConfigMap>(json!({ "metadata": metadata, "data": { FILE: config } })),

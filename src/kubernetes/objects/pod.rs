@@ -25,6 +25,10 @@ use super::{
 const INSTALL_TO: &str = "/trialnet/install";
 /// The container directory that holds the trialnet binary.
 const BIN: &str = "/trialnet/bin";
+/// The volume that holds that copy of the trialnet binary.
+const BIN_VOLUME: &str = "trialnet-bin";
+/// The volume that is mounted at [`TMP`].
+const TMP_VOLUME: &str = "trialnet-tmp";
 /// The container directory with the configuration file of each supervisor, or of the observer.
 pub(super) const SPEC: &str = "/trialnet/spec";
 /// The container directory at which the node's non-secret files are mounted from its ConfigMap.
@@ -74,14 +78,34 @@ pub(super) fn agent_command(args: &[&str]) -> Vec<String> {
     [AGENT_PATH].iter().chain(args).map(|&word| word.to_owned()).collect()
 }
 
-/// Returns the extra volumes of a pod whose image lacks trialnet: one for a copy of the trialnet binary, and `/tmp`.
-pub(super) fn foreign_volumes() -> [Value; 2] {
-    [empty_dir("trialnet-bin"), empty_dir("trialnet-tmp")]
+/// Returns the volumes that the `containers` mount for a copy of the trialnet binary, and for `/tmp`.
+pub(super) fn image_volumes(containers: &[Value]) -> Vec<Value> {
+    let mounted = [BIN_VOLUME, TMP_VOLUME].into_iter();
+    mounted
+        .filter(|volume| is_mounted(volume, containers))
+        .map(empty_dir)
+        .collect()
 }
 
-/// Returns the volume mounts of a container whose image lacks trialnet: a copy of the trialnet binary, and `/tmp`.
-pub(super) fn foreign_mounts() -> [Value; 2] {
-    [read_only_mount("trialnet-bin", BIN), mount("trialnet-tmp", TMP)]
+fn is_mounted(volume: &str, containers: &[Value]) -> bool {
+    let lists = containers
+        .iter()
+        .filter_map(|container| container["volumeMounts"].as_array());
+    lists.flatten().any(|mount| mount["name"] == volume)
+}
+
+/// Returns the volume mounts that a container needs for a chain's `image`: `/tmp` and, unless it has the agent, a copy
+/// of the trialnet binary. `can_change` says whether the container may get another image while its pod stays.
+pub(super) fn image_mounts(image: &Image, can_change: bool, options: &Options) -> Vec<Value> {
+    if image.name == options.own_image.name {
+        return Vec::new();
+    }
+    let mut mounts = Vec::new();
+    if !image.has_agent || can_change {
+        mounts.push(read_only_mount(BIN_VOLUME, BIN));
+    }
+    mounts.push(mount(TMP_VOLUME, TMP));
+    mounts
 }
 
 /// Returns the volume mounts that a supervisor or the observer needs: its configuration and its state directory.
@@ -118,10 +142,7 @@ pub(super) fn node_stateful_set(
     let containers: Vec<Value> = (spec.components.iter())
         .map(|component| container(spec, component, addresses, mounted, options))
         .try_collect()?;
-    let foreign = containers
-        .iter()
-        .any(|container| container["image"] != options.own_image.name);
-    let mut pod = restricted_pod(options, &containers, &volumes(spec, mounted, options, foreign), foreign);
+    let mut pod = restricted_pod(options, &containers, &volumes(spec, mounted, options, &containers));
     pod["securityContext"]["sysctls"] = json!([reserved_ports(spec, addresses)]);
     pod["terminationGracePeriodSeconds"] = NODE_TERMINATION_GRACE_SECS.into();
     if let (Some(init), false) = (pod["initContainers"].as_array_mut(), mounted.uploads.is_empty()) {
@@ -195,9 +216,10 @@ fn reserved_node_affinity(reserved: &[String], operator: &str) -> Option<Value> 
     (!reserved.is_empty()).then_some(affinity)
 }
 
-/// Returns the spec of a pod that meets the `restricted` Pod Security Standard. Set `foreign` if a container's image
-/// lacks the trialnet binary; an init container then copies it in.
-pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &[Value], foreign: bool) -> Value {
+/// Returns the spec of a pod that meets the `restricted` Pod Security Standard. If a container mounts a copy of the
+/// trialnet binary, an init container makes that copy.
+pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &[Value]) -> Value {
+    let needs_copy = is_mounted(BIN_VOLUME, containers);
     let mut containers = containers.to_vec();
     if !options.settings.secret_variables.is_empty() {
         let secret = json!({ "name": options.scope.name(PARAMETER_SECRET) });
@@ -212,7 +234,7 @@ pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &
         "containers": containers,
         "enableServiceLinks": false,
         "imagePullSecrets": image_pull_secrets(options),
-        "initContainers": [foreign.then(|| install_container(options))],
+        "initContainers": [needs_copy.then(|| install_container(options))],
         "nodeSelector": { HOSTNAME: options.pinned_to, "kubernetes.io/arch": options.arch },
         "securityContext": {
             "fsGroup": USER,
@@ -265,7 +287,7 @@ fn install_container(options: &Options) -> Value {
     let fields = json!({
         "name": INSTALL,
         "command": agent_command(&["supervise-install", INSTALL_TO]),
-        "volumeMounts": [mount("trialnet-bin", INSTALL_TO)],
+        "volumeMounts": [mount(BIN_VOLUME, INSTALL_TO)],
     });
     restricted_container(&options.own_image, None, fields)
 }
@@ -288,9 +310,8 @@ fn container(
 ) -> Result<Value, InfraError> {
     let image = image_of(spec, component, options)?;
     let mut mounts = agent_mounts();
-    if image.name != options.own_image.name {
-        mounts.extend(foreign_mounts());
-    }
+    // An upgrade of one of several components replaces only its container.
+    mounts.extend(image_mounts(image, spec.components.len() > 1, options));
     if !mounted.files.is_empty() {
         mounts.push(read_only_mount("trialnet-files", FILES));
     }
@@ -321,16 +342,14 @@ fn container(
     Ok(restricted_container(image, component.user, fields))
 }
 
-fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, foreign: bool) -> Vec<Value> {
+fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, containers: &[Value]) -> Vec<Value> {
     let item = |key: &String| json!({ "key": key, "path": key });
     let object = options.scope.name(&spec.name);
     let config_map =
         |name: &str, items: Value| json!({ "name": name, "configMap": { "name": object, "items": items } });
     let specs = mounted.specs.keys().map(item).collect();
     let mut volumes = vec![config_map("trialnet-spec", specs), empty_dir("trialnet-state")];
-    if foreign {
-        volumes.extend(foreign_volumes());
-    }
+    volumes.extend(image_volumes(containers));
     if !mounted.files.is_empty() {
         volumes.push(config_map("trialnet-files", mounted.files.keys().map(item).collect()));
     }

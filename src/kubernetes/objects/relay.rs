@@ -60,7 +60,7 @@ fn stateful_set(name: &str, (label, value): (&str, &str), command: &[String], op
         None,
         json!({ "name": containers::AGENT, "command": command }),
     );
-    let pod = pod::restricted_pod(options, &[container], &[], false);
+    let pod = pod::restricted_pod(options, &[container], &[]);
     let selector = json!({ label: value, RELAY: "true" });
     options.build::<StatefulSet>(pod::stateful_set(&meta(name, options), selector, &pod, options))
 }

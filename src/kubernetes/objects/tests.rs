@@ -127,6 +127,7 @@ pub(crate) fn options(specs: &[NodeSpec]) -> Options {
         name: name.into(),
         program: program.map(str::to_owned),
         pull: PullPolicy::Never,
+        has_agent: program.is_none(),
     };
     let core = |spec: &NodeSpec| {
         let image = image("trialnet.local/chaind:0123456789abcdef", Some("/usr/local/bin/chaind"));
@@ -438,6 +439,23 @@ fn trialnet_is_installed_into_images_without_it() {
     assert!(
         !(objects.iter()).any(|object| object.kind() == "Secret" && !object.name().starts_with("pull.")),
         "no keys, no Secret"
+    );
+}
+
+#[test]
+fn an_image_with_the_agent_needs_no_init_container_unless_it_can_be_replaced_in_its_pod() {
+    let mut specs = specs();
+    let mut options = options(&specs);
+    options.images.values_mut().for_each(|image| image.has_agent = true);
+    let pod = pod_of(&network_of(&specs, &options).unwrap(), "validator-0");
+    assert_eq!(pod["initContainers"][0]["name"], "install");
+    specs.iter_mut().for_each(|spec| spec.components.truncate(1));
+    let pod = pod_of(&network_of(&specs, &options).unwrap(), "validator-0");
+    assert_eq!(pod["initContainers"], Value::Null);
+    let text = pod.to_string();
+    assert!(
+        !text.contains("trialnet-bin") && text.contains("trialnet-tmp"),
+        "{text}"
     );
 }
 

@@ -48,12 +48,7 @@ pub(crate) fn build(spec: &WorkerSpec, image: &Image, timeout: Duration, options
         "env": [{ "name": "HOME", "value": "/tmp" }],
     });
     let volume = json!({ "name": "files", "configMap": { "name": options.scope.name(NAME) } });
-    let mut pod = pod::restricted_pod(
-        options,
-        &[pod::restricted_container(image, None, fields)],
-        &[volume],
-        false,
-    );
+    let mut pod = pod::restricted_pod(options, &[pod::restricted_container(image, None, fields)], &[volume]);
     pod["restartPolicy"] = "Never".into();
     // The command reads its secret parameters from the same variables as on the host.
     if let Some(prefix) = pod.pointer_mut("/containers/0/envFrom/0/prefix") {

@@ -31,7 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A cluster younger than this never counts as abandoned, since its run may not have created a namespace yet.
 const MIN_ABANDONED_AGE: Duration = Duration::from_secs(600);
 
-/// Chooses the name and settings of the kind cluster for `--create`, without creating it.
+/// Chooses the name and settings of the kind cluster for `--create`, without creating it. That is the suite's
+/// cluster, if it has one with the right node image.
 pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
     let conflict = |other: &str| {
         let message = format!("--create makes trialnet create its own kind cluster, but {other} is also set");
@@ -43,6 +44,12 @@ pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Infr
     if flags.context.is_some() || flags.cluster.is_some() {
         return conflict("a context or cluster");
     }
+    let node_image = settings.node_image.clone().or_else(env::node_image);
+    if let Some(cluster) = &flags.suite_cluster
+        && cluster.node_image == node_image
+    {
+        return Ok(cluster.clone());
+    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let name = format!("{PREFIX}{:08x}-{:08x}", now.as_secs(), rand::random::<u32>());
     Ok(Cluster {
@@ -51,7 +58,7 @@ pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Infr
         kubeconfig: Some(kubeconfig_of(&name)?),
         server: String::new(),
         created: true,
-        node_image: settings.node_image.clone().or_else(env::node_image),
+        node_image,
         name,
     })
 }

@@ -253,6 +253,16 @@ fn a_new_cluster_has_a_unique_name_with_its_creation_time() {
         created.name
     );
     assert_ne!(choose(&settings, &flags).unwrap().name, created.name);
+    let in_suite = Flags {
+        suite_cluster: Some(created.clone()),
+        ..flags.clone()
+    };
+    assert_eq!(choose(&settings, &in_suite).unwrap(), created);
+    let other_image = Kubernetes {
+        node_image: Some("node:2".into()),
+        ..Kubernetes::default()
+    };
+    assert_ne!(choose(&other_image, &in_suite).unwrap().name, created.name);
     for flags in [
         context("kind-work"),
         Flags {

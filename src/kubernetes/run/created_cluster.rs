@@ -1,7 +1,7 @@
 //! Shares the kind cluster of `--create` between the networks of a run.
 //!
 //! The first network that needs the cluster creates it. Only that network's reaper deletes it: when the last network is
-//! removed, or when trialnet dies. The other networks are guests, whose namespaces disappear with the cluster.
+//! removed, or when trialnet dies. The other networks are guests, as are all networks in the cluster of a suite.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -30,6 +30,7 @@ fn render_network(plan: &Plan) {
         name: "image".to_owned(),
         program: Some("node".to_owned()),
         pull: PullPolicy::Never,
+        has_agent: true,
     };
     let objects = objects_with_images(plan, "0badcafe", &[], None, |specs| {
         Ok(PodImages {

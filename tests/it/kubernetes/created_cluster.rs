@@ -23,8 +23,8 @@ struct Run {
 }
 
 impl Run {
-    /// `trialnet` builds the command for the directory of the run.
-    fn start(trialnet: fn(&Path) -> Command) -> Self {
+    /// `trialnet` builds the command for the directory of the run, which gets the further `args`.
+    fn start(trialnet: fn(&Path) -> Command, args: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("created.toml");
         let text = four_devnodes("[[steps]]\nwait = \"10m\"\n", "").replace("NAME", "created");
@@ -33,6 +33,7 @@ impl Run {
         let mut command = trialnet(dir.path());
         command
             .args(["run", "--backend", "kubernetes", "--create", "--dir", "run"])
+            .args(args)
             .arg(&file)
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
@@ -118,10 +119,20 @@ esac
 
 /// A trialnet command that finds [`SLOW_KIND`] instead of `kind`, so that it needs neither docker nor a cluster.
 fn slow_kind(dir: &Path) -> Command {
+    fake_kind(dir, SLOW_KIND)
+}
+
+/// A fake `kind` that logs its arguments, and creates a cluster whose kubeconfig is empty.
+const QUICK_KIND: &str = r#"#!/bin/sh
+echo "$1 $2" >> "$KIND_ASKED"
+if [ "$1" = create ]; then : > "$6"; fi
+"#;
+
+fn fake_kind(dir: &Path, script: &str) -> Command {
     let bin = dir.join("bin");
     if !bin.exists() {
         fs::create_dir(&bin).unwrap();
-        fs::write(bin.join("kind"), SLOW_KIND).unwrap();
+        fs::write(bin.join("kind"), script).unwrap();
         fs::set_permissions(bin.join("kind"), fs::Permissions::from_mode(0o755)).unwrap();
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -139,9 +150,30 @@ fn has_exited(pid: &str) -> bool {
 }
 
 #[test]
+#[ignore = "starts helper processes"]
+fn the_runs_of_a_suite_share_one_cluster() {
+    let mut run = Run::start(|dir| fake_kind(dir, QUICK_KIND), &["--repeat", "3", "--jobs", "2"]);
+    run.child.wait().unwrap();
+    let said = run.read("said");
+    assert!(said.contains("3/3"), "{said}");
+    assert_eq!(run.read("asked"), "create cluster\ndelete cluster\n", "{said}");
+    run.wait_for_cleanup();
+}
+
+#[test]
 #[ignore = "depends on the wall clock; slow"]
 fn killing_trialnet_terminates_kind_and_deletes_the_cluster() {
-    let mut run = Run::start(slow_kind);
+    check_sigkill_during_creation(&[]);
+}
+
+#[test]
+#[ignore = "depends on the wall clock; slow"]
+fn killing_a_suite_terminates_kind_and_deletes_the_cluster() {
+    check_sigkill_during_creation(&["--repeat", "2"]);
+}
+
+fn check_sigkill_during_creation(args: &[&str]) {
+    let mut run = Run::start(slow_kind, args);
     let child = run.wait_until("kind is running", |run| {
         Some(run.read("asked.child")).filter(|pid| pid.ends_with('\n'))
     });
@@ -163,7 +195,7 @@ fn killing_trialnet_terminates_kind_and_deletes_the_cluster() {
 #[test]
 #[ignore = "depends on the wall clock; slow"]
 fn gc_terminates_kind_and_deletes_the_cluster_of_a_killed_reaper() {
-    let mut run = Run::start(slow_kind);
+    let mut run = Run::start(slow_kind, &[]);
     let child = run.wait_until("kind is running", |run| {
         Some(run.read("asked.child")).filter(|pid| pid.ends_with('\n'))
     });
@@ -195,7 +227,7 @@ fn containers(cluster: &str) -> String {
 fn check_sigkill_with_real_cluster(what: &str, when: impl Fn(&Run, &str) -> bool) {
     opt_in::test_cluster();
     require_binary("kind");
-    let mut run = Run::start(opt_in::trialnet);
+    let mut run = Run::start(opt_in::trialnet, &[]);
     let name = run.wait_until("the cluster's name", |run| {
         Some(run.entry()?["cluster"]["created"].as_str()?.to_owned())
     });

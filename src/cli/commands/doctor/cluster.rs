@@ -8,13 +8,12 @@ use trialnet_kubernetes::image::Platform;
 use trialnet_kubernetes::inspect::{KubeNode, ResourceAmount};
 use trialnet_kubernetes::kube_nodes::check_outage_supported;
 use trialnet_kubernetes::node_agents::Source;
-use trialnet_kubernetes::objects::{DEFAULT_REQUESTS, namespace_name};
+use trialnet_kubernetes::objects::namespace_name;
 use trialnet_kubernetes::provider::{API_SERVER_TIMEOUT, Flags};
 use trialnet_kubernetes::storage::{Pin, REMEDY, Storage};
 use trialnet_kubernetes::{access, check_installed_agents, dry_run, image, inspect, node_agents, provider, storage};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::kubernetes::quantity::Quantity;
-use trialnet_model::{ObserveFrom, Plan, Provider, Resources, count};
+use trialnet_model::{Plan, Provider, count};
 use trialnet_run::backend::used_features;
 
 use super::CheckResult;
@@ -265,29 +264,9 @@ fn check_capacity(kube_nodes: &[KubeNode], plan: Option<&Plan>) -> CheckResult {
     CheckResult::new("capacity", fits, format!("requested: {requested}; free: {free}"), help)
 }
 
-/// Returns the resource requests of each pod of the plan: one pod per node, and one for the observer (the process that
-/// polls the nodes) if it runs in the cluster.
 fn plan_requests(plan: &Plan) -> Vec<ResourceAmount> {
-    // Attached pods are already scheduled.
-    if plan.network.attach.is_some() {
-        return Vec::new();
-    }
-    let parse = |given: &Option<String>, default| {
-        Quantity::parse(given.as_deref().unwrap_or(default)).map_or(0, Quantity::thousandths)
-    };
-    let pod = |resources: &Resources, containers: usize| ResourceAmount {
-        cpu: parse(&resources.cpu, DEFAULT_REQUESTS.0) * containers as u128,
-        memory: parse(&resources.memory, DEFAULT_REQUESTS.1) * containers as u128,
-        pods: 1,
-    };
     let layout = trialnet_chains::chain_by_name(&plan.network.chain).layout(&plan.network);
-    let nodes = plan
-        .network
-        .nodes
-        .iter()
-        .map(|node| pod(&node.resources, layout.components.len()));
-    let observer = (plan.kubernetes.observe == ObserveFrom::Cluster).then(|| pod(&Resources::default(), 1));
-    nodes.chain(observer).collect()
+    trialnet_kubernetes::pod_requests(plan, layout.components.len())
 }
 
 fn describe_storage(storage: &Result<Storage, InfraError>) -> CheckResult {
@@ -375,7 +354,7 @@ mod tests {
             .chain([
                 describe_storage(&Ok(Storage {
                     class: Some("standard".into()),
-                    pin: None,
+                    ..Storage::default()
                 })),
                 check_pod_security(Ok(Some("violates PodSecurity \"restricted:latest\"".into()))),
             ])
@@ -429,14 +408,5 @@ mod tests {
         ];
         let capacity = check_kube_nodes(Ok(two), Some(&plan), None).pop().unwrap();
         assert_eq!(capacity.state, doctor::State::Failed, "{capacity:?}");
-    }
-
-    #[test]
-    fn in_cluster_observer_counts_toward_capacity() {
-        let mut plan = sample_plan();
-        let nodes = plan.network.nodes.len();
-        assert_eq!(plan_requests(&plan).len(), nodes);
-        plan.kubernetes.observe = ObserveFrom::Cluster;
-        assert_eq!(plan_requests(&plan).len(), nodes + 1);
     }
 }
