@@ -106,7 +106,7 @@ fn trials(file: &Path, backend: BackendKind, seed: Option<u64>) -> Vec<Trial> {
     ]
 }
 
-/// Returns the label of a file whose runs are all skipped. Like `trialnet run`, the tests do not require it to be valid.
+/// Returns the label of a file whose runs are all skipped. As with `trialnet run`, it need not be valid.
 fn find_skip_label(file: &Path, seed: Option<u64>) -> Option<String> {
     let text = trialnet_scenario::read_source(file).ok()?;
     let runs = trialnet_scenario::outline(file, &text, &Assignments::new(), seed)?;

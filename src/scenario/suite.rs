@@ -19,8 +19,8 @@ use crate::diag::Span;
 use crate::source::Source;
 use crate::{Diagnostics, Options, Severity, load_all_text, raw};
 
-/// Returns the canonical paths of the files that the scenario in `file` and its services extend, and that are not tests:
-/// those that test nothing, and those without a `name` that the scenario completes.
+/// Returns the canonical paths of the files that the scenario in `file` and its services extend, and that are not
+/// tests: those that test nothing, and those without a `name` that the scenario completes.
 #[must_use]
 pub fn find_bases(file: &Path, chains: &'static ChainSet) -> Vec<PathBuf> {
     let name = file.display().to_string();

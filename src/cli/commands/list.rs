@@ -64,7 +64,7 @@ pub(super) fn run(args: &ListArgs, ui: &Ui) -> Result {
         return Ok(exit::PASSED);
     }
     for of_file in runs.chunk_by(|one, next| one.file.path == next.file.path) {
-        ui.out(&format_file(of_file, ui.width()));
+        ui.out(&format_file(of_file, args.select.failed.is_some(), ui.width()));
     }
     ui.out(&format_totals(&runs));
     Ok(exit::PASSED)
@@ -79,7 +79,7 @@ fn may_be_scenario(file: &ScenarioFile) -> bool {
 
 /// Renders a scenario's name, chains, path, description and tags, and those of its `runs` that a name or a seed tells
 /// apart.
-fn format_file(runs: &[&Candidate<'_>], width: usize) -> String {
+fn format_file(runs: &[&Candidate<'_>], shows_seeds: bool, width: usize) -> String {
     let first = &runs[0].run;
     let chains = runs.iter().flat_map(|candidate| &candidate.run.chains).unique();
     let mut title = vec![paint::bold(&strip_controls(&first.scenario))];
@@ -104,8 +104,9 @@ fn format_file(runs: &[&Candidate<'_>], width: usize) -> String {
     }
     for Candidate { run, seed, .. } in runs {
         let skip = run.skip.as_deref().map(strip_controls);
+        let seed = if shows_seeds { *seed } else { None };
         if run.name != run.scenario || seed.is_some() {
-            let notes = prefixed(", seed ", *seed) + &prefixed(", skipped: ", skip);
+            let notes = prefixed(", seed ", seed) + &prefixed(", skipped: ", skip);
             lines.push(format!("{INDENT}- {}{notes}", run.name));
         } else if let Some(reason) = skip {
             lines.push(format!("{INDENT}skipped: {reason}"));
