@@ -10,6 +10,13 @@ inputs:
     default: kubernetes
   args:
     description: Further options of `trialnet run`, separated by whitespace.
+  shard:
+    description: The part of the suite that this job runs, as `I/N`. Its artifact is named `ARTIFACT-shard-I`.
+  merge:
+    description: >-
+      With `true`, run no scenarios, but merge the artifacts of this workflow run's shards into one report. The job
+      fails unless all shards are there and have passed.
+    default: "false"
   version:
     description: >-
       The release to install if trialnet is not on PATH. By default, it is the release of this action's tag, or a build
@@ -20,7 +27,9 @@ inputs:
   kind-config:
     description: The path of a kind configuration, for example for a cluster with several nodes.
   artifact:
-    description: The name of the artifact with the run directories. It must be unique in the workflow run.
+    description: >-
+      The name of the artifact with the run directories. It must be unique in the workflow run, except
+      that the shards of a suite and their merge have the same one.
     default: trialnet-run
 
 outputs:
@@ -67,24 +76,34 @@ runs:
         key: ${{ steps.find.outputs.cache-key }}
 
     - name: Create a kind cluster
-      if: inputs.backend == 'kubernetes' && inputs.create-cluster == 'true'
+      if: inputs.backend == 'kubernetes' && inputs.create-cluster == 'true' && inputs.merge != 'true'
       uses: helm/kind-action@v1
       with:
         cluster_name: trialnet
         config: ${{ inputs.kind-config }}
 
-    - name: Run the scenarios
+    - name: Download the shards
+      if: inputs.merge == 'true'
+      uses: actions/download-artifact@v8
+      with:
+        pattern: ${{ inputs.artifact }}-shard-*
+        path: ${{ runner.temp }}/trialnet-shards/${{ inputs.artifact }}
+
+    - name: Run the scenarios, or merge the shards
       id: run
       shell: bash
       env:
         SCENARIOS: ${{ inputs.scenarios }}
         BACKEND: ${{ inputs.backend }}
         ARGS: ${{ inputs.args }}
+        SHARD: ${{ inputs.shard }}
+        MERGE: ${{ inputs.merge }}
+        SHARDS_DIR: ${{ runner.temp }}/trialnet-shards/${{ inputs.artifact }}
       run: '"$GITHUB_ACTION_PATH/run.sh"'
 
     - name: Upload the run directories
       if: always() && steps.run.outputs.run-dir != ''
       uses: actions/upload-artifact@v7
       with:
-        name: ${{ inputs.artifact }}
+        name: ${{ inputs.artifact }}${{ steps.run.outputs.artifact-suffix }}
         path: ${{ steps.run.outputs.run-dir }}
