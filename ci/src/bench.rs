@@ -13,6 +13,7 @@ use serde_json::Value;
 use self::results::Results;
 use crate::command::{self, cargo, target_dir};
 
+mod against;
 mod explore;
 mod kubernetes;
 mod local;
@@ -55,6 +56,8 @@ const OPTIONAL: &[Benchmark] = &[
     ("records", |_, results| records::bench_one_hour(results)),
     ("explore", explore::bench_time_to_find),
     ("suite", suite::bench_against_e2e_runner),
+    ("against-suite", against::bench_suite),
+    ("against-explore", against::bench_explore),
     ("soak", kubernetes::soak),
 ];
 
