@@ -142,13 +142,20 @@ fn only_the_backends_distinguish_kinds_of_backends_and_nodes() {
 
 /// The top-level modules of `src/kubernetes`, from the lowest layer to the highest.
 const KUBERNETES_LAYERS: [&[&str]; 10] = [
-    &["command", "container_engine", "kubeconfig", "local_cluster", "provider"],
+    &[
+        "command",
+        "container_engine",
+        "kubeconfig",
+        "local_cluster",
+        "provider",
+        "recent",
+    ],
     &["image"],
     &["objects"],
     &["api"],
-    &["credentials", "lifecycle"],
+    &["credentials", "lifecycle", "room"],
     &["faults"],
-    &["run", "router"],
+    &["run", "router", "suite_cluster"],
     &["attach", "workers"],
     &["managed"],
     &["clusters"],
