@@ -106,8 +106,8 @@ fn trialnet() -> Command {
     Command::new(target_dir().join("release/trialnet"))
 }
 
-/// Runs a command, and returns its wall time in milliseconds. An exit code that is not in `exit_codes` is an error, with
-/// the command's output.
+/// Runs a command, and returns its wall time in milliseconds. An exit code that is not in `exit_codes` is an error,
+/// with the command's output.
 fn run_to_end(command: &mut Command, exit_codes: &[i32]) -> Result<u64, String> {
     let line = command::format_command(command);
     let started_at = Instant::now();

@@ -17,8 +17,8 @@ const MIXED_SUITE: &str = "ci/bench-suite";
 
 const EXPLORE_BASE: &str = "scenarios/explore/wasmd.toml";
 const EXPLORE_ARGS: [&str; 3] = ["--seed=1", "--candidates=12", "--shrink-runs=0"];
-/// The exit codes of an exploration that has found nothing, and of one that has found a failure.
-const EXPLORE_EXIT_CODES: [i32; 2] = [0, 100];
+/// The exit codes of an exploration that has run to its end: it has passed, found a failure, or judged few candidates.
+const EXPLORE_EXIT_CODES: [i32; 3] = [0, 100, 102];
 const HOUR_MS: u64 = 3_600_000;
 
 /// Measures the wall time of one `trialnet run` of the mixed suite. A run that does not pass is an error.
@@ -78,12 +78,15 @@ fn measure_explore_rate(binary: &Path) -> Result<u64, String> {
 
     let entries = fs_err::read_to_string(dir.path().join("results.jsonl")).map_err(|error| error.to_string())?;
     let judged = entries.lines().filter(|line| is_judged_candidate(line)).count() as u64;
+    if judged == 0 {
+        return Err(format!("{} has judged no candidate", binary.display()));
+    }
     println!("{judged} candidates were judged in {elapsed} ms");
     Ok(judged * HOUR_MS / elapsed)
 }
 
-/// Returns whether a line of `results.jsonl` is a candidate with a verdict on the chain. A run of the base itself has no
-/// features, and does not count.
+/// Returns whether a line of `results.jsonl` is a candidate with a verdict on the chain. A run of the base itself has
+/// no features, and does not count.
 fn is_judged_candidate(line: &str) -> bool {
     let entry: Value = serde_json::from_str(line).unwrap_or_default();
     let candidate = &entry["candidate"];
