@@ -207,6 +207,36 @@ impl Plan {
         self.network.nodes.get(index).is_some_and(Node::is_started_by_fault)
     }
 
+    /// Returns the step with this index. During validation, the plan lacks the rejected steps.
+    #[must_use]
+    pub fn step_at(&self, index: usize) -> Option<&Step> {
+        let position = self.steps.binary_search_by_key(&index, |step| step.index).ok()?;
+        Some(&self.steps[position])
+    }
+
+    /// Returns the steps with a lower index than `index`.
+    #[must_use]
+    pub fn steps_before(&self, index: usize) -> &[Step] {
+        &self.steps[..self.steps.partition_point(|step| step.index < index)]
+    }
+
+    /// Returns the step with this ID, if its index is lower than `index`.
+    #[must_use]
+    pub fn find_step_before(&self, index: usize, id: &str) -> Option<&Step> {
+        // Most references are to a recent step.
+        self.steps_before(index)
+            .iter()
+            .rfind(|step| step.id.as_deref() == Some(id))
+    }
+
+    /// Returns the later occurrences of the fault of the step with this index.
+    #[must_use]
+    pub fn repeats_of(&self, step: usize) -> &[Repeat] {
+        let start = self.repeats.partition_point(|repeat| repeat.step < step);
+        let end = self.repeats.partition_point(|repeat| repeat.step <= step);
+        &self.repeats[start..end]
+    }
+
     /// Returns the faults of the steps, in order.
     pub fn faults(&self) -> impl Iterator<Item = (&Step, &Fault)> {
         self.steps.iter().filter_map(|step| match &step.action {
@@ -365,8 +395,8 @@ impl Plan {
     /// repeat.
     #[must_use]
     pub fn repetitions(&self, step: usize) -> Option<(usize, Ms)> {
-        let of_step = || self.repeats.iter().filter(move |repeat| repeat.step == step);
-        Some((of_step().count(), of_step().next_back()?.after))
+        let repeats = self.repeats_of(step);
+        Some((repeats.len(), repeats.last()?.after))
     }
 
     /// Returns how long a repetition of `fault` may wait for the previous one to end before the run fails.

@@ -188,7 +188,7 @@ impl NetworkModel {
 }
 
 /// The effect of a fault on the quorum.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
     /// These nodes are down or unresponsive.
     Down(BTreeSet<usize>),

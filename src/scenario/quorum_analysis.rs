@@ -208,13 +208,12 @@ impl<'a> Analyzer<'a> {
             Action::Tx(tx) => (std::slice::from_ref(&tx.node), false),
             _ => return,
         };
-        for (_, other) in self.plan.faults() {
+        for (_, other) in self.sums.faults_before(step.index, Activity::Possibly) {
             // Pausing a paused node is allowed and extends the pause.
             let keeps_down = other.impact().stops_running() && !(other.impact().pauses() && pauses);
             if keeps_down
                 && let FaultDuration::For(_) = other.duration
                 && let Some(node) = other.targets.nodes().iter().find(|node| nodes.contains(node))
-                && self.sums.fault_activity(&other.id, step.index) != Activity::Inactive
             {
                 let id = &other.id;
                 let message = format!(
@@ -431,9 +430,7 @@ impl<'a> Analyzer<'a> {
 
     /// Returns the index of the step with this ID, if it precedes `step`.
     fn find_earlier_step(&self, id: &str, step: &Step) -> Option<usize> {
-        self.plan.steps[..step.index]
-            .iter()
-            .position(|earlier| earlier.id.as_deref() == Some(id))
+        Some(self.plan.find_step_before(step.index, id)?.index)
     }
 
     /// Records a problem, unless its step allows the code.

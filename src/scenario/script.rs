@@ -151,7 +151,7 @@ impl Script {
             texts.insert(0, StepText::wait(delay));
         }
         if let Some(id) = text.id()
-            && self.has_id(id)
+            && self.ids().contains(id)
         {
             let message = format!("another step of this run has the ID `{id}`");
             let problem = Problem::new(code::DUPLICATE_ID, &(0..0), message).label("duplicate ID");
@@ -267,16 +267,17 @@ impl Script {
     /// elapsed time, so it would still avoid the fault's targets.
     fn heal_ended_faults(&self, position: &Position) -> Vec<StepText> {
         let begun = self.begun_steps(position);
+        let healed: BTreeSet<&str> = begun.iter().flat_map(StepText::healed_faults).collect();
         let mut heals = Vec::new();
         for plan in &self.plans {
             for (step, fault) in plan.faults() {
-                let last_repeat = plan.repeats.iter().rfind(|repeat| repeat.step == step.index);
+                let last_repeat = plan.repeats_of(step.index).last();
                 let has_ended = position
                     .ended_faults
                     .contains(last_repeat.map_or(&fault.id, |repeat| &repeat.fault.id));
                 let is_healable =
                     step.change.is_none() && FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient);
-                if has_ended && is_healable && !begun.iter().any(|text| text.heals(&fault.id)) {
+                if has_ended && is_healable && !healed.contains(fault.id.as_str()) {
                     heals.push(StepText::heal(&fault.id, plan.network_name.as_deref()));
                 }
             }
@@ -284,16 +285,18 @@ impl Script {
         heals
     }
 
-    fn has_id(&self, id: &str) -> bool {
-        let mut all = self.planned.iter().chain(self.sent.iter().map(|entry| &entry.text));
-        all.any(|step| step.id() == Some(id))
+    /// Returns the IDs of all steps.
+    fn ids(&self) -> BTreeSet<&str> {
+        let all = self.planned.iter().chain(self.sent.iter().map(|entry| &entry.text));
+        all.filter_map(StepText::id).collect()
     }
 
     /// Returns the first unused ID of the form `kill-1`, `kill-2`, …; `None` if the step needs no ID.
     fn choose_id(&self, step: &StepText) -> Option<String> {
         let stem = step.action_with_id()?.replace('_', "-");
+        let used = self.ids();
         let mut ids = (1..=usize::MAX).map(|number| format!("{stem}-{number}"));
-        ids.find(|id| !self.has_id(id))
+        ids.find(|id| !used.contains(id.as_str()))
     }
 }
 
@@ -307,12 +310,7 @@ fn extract_step(compiled: &Plan, index: usize, running: &Plan) -> SentStep {
     versions.retain(|name, _| !running.versions.contains_key(name));
     SentStep {
         step: compiled.steps[index].clone(),
-        repeats: compiled
-            .repeats
-            .iter()
-            .filter(|repeat| repeat.step == index)
-            .cloned()
-            .collect(),
+        repeats: compiled.repeats_of(index).to_vec(),
         versions,
         quorum: compiled.quorum.iter().find(|quorum| quorum.step == index).cloned(),
     }

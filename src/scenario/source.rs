@@ -28,6 +28,8 @@ pub(crate) struct Source {
     relative_paths: RefCell<Vec<RelativePath>>,
     /// The result of [`Self::padded_text`].
     padded: OnceCell<String>,
+    /// The offsets of the text's line breaks.
+    line_breaks: OnceCell<Vec<usize>>,
     /// A linked list can grow while its texts are borrowed.
     next: OnceCell<Box<Source>>,
 }
@@ -56,6 +58,7 @@ impl Source {
             is_scenario: true,
             relative_paths: RefCell::default(),
             padded: OnceCell::new(),
+            line_breaks: OnceCell::new(),
             next: OnceCell::new(),
         }
     }
@@ -189,7 +192,8 @@ impl Source {
     /// Returns the 1-based line at which `span` starts in its file.
     pub(crate) fn line(&self, span: &Span) -> usize {
         let file = self.file_at(span);
-        crate::diag::line_column(file.text(), span.start - file.start).0
+        let breaks = (file.line_breaks).get_or_init(|| file.text().match_indices('\n').map(|(at, _)| at).collect());
+        1 + breaks.partition_point(|at| file.start + at < span.start)
     }
 
     fn find(&self, name: &str) -> Option<&Self> {

@@ -13,9 +13,9 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Action, Condition, Fault, FaultDuration, Impairment, NodeName, OnRestart, Plan, Step, Targets};
+use crate::{Action, Condition, Expect, Fault, FaultDuration, Impairment, NodeName, OnRestart, Plan, Step, Targets};
 
 /// A position in the sequence of steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,12 +170,12 @@ impl Lifetime {
         }
     }
 
-    /// Applies a later step that may replace the targets' containers.
-    fn replace_containers(&mut self, plan: &Plan, step: &Step) {
+    /// Applies a later step that may replace the containers of the nodes `replaced`.
+    fn replace_containers(&mut self, step: &Step, replaced: &[&NodeName]) {
         if self.fault.on_restart != OnRestart::Drop {
             return;
         }
-        let (targets, replaced) = (self.fault.targets.nodes(), replaced_nodes(plan, step));
+        let targets = self.fault.targets.nodes();
         if targets.iter().any(|target| replaced.contains(&target)) {
             self.interval.allow_end_at(Point::during(step.index));
         }
@@ -188,19 +188,6 @@ impl Lifetime {
             self.interval.end_at(Point::after(step.index));
         }
     }
-
-    /// Returns whether the fault has certainly ended once `step` has finished.
-    fn is_over_after(&self, step: &Step) -> bool {
-        let id = &self.fault.id;
-        match &step.action {
-            Action::Fault(fault) => fault.id == *id && fault.duration == FaultDuration::Immediate,
-            Action::Heal { faults } => faults.contains(id),
-            Action::Expect(expect) if !step.may_fail() => {
-                matches!(&expect.condition, Condition::Recovery { of } if of == id)
-            }
-            _ => false,
-        }
-    }
 }
 
 /// The lifetimes of the faults of a sequence of steps. The faults of a chaos schedule have no place in that sequence.
@@ -208,6 +195,8 @@ impl Lifetime {
 pub struct FaultTimeline {
     /// The lifetimes, by the index of the step that injects the fault.
     by_step: BTreeMap<usize, Lifetime>,
+    /// The keys of the lifetimes that no step has certainly ended. A further step can change only these.
+    open: BTreeSet<usize>,
 }
 
 impl FaultTimeline {
@@ -236,24 +225,34 @@ impl FaultTimeline {
     /// Extends the timeline by the next step. `plan` must have the earlier steps and their repetitions.
     pub fn add_step(&mut self, plan: &Plan, step: &Step) {
         let end = Point::after(step.index);
-        for lifetime in self.by_step.values_mut() {
-            lifetime.replace_containers(plan, step);
-            if let Action::Start { nodes } = &step.action {
-                lifetime.start_nodes(plan, nodes, end);
-            }
+        let replaced = replaced_nodes(plan, step);
+        if !replaced.is_empty() {
+            self.update_open(|lifetime| lifetime.replace_containers(step, &replaced));
         }
-        if let Action::Fault(fault) = &step.action {
-            self.inject(plan, step.index, fault);
+        let mut finished = step;
+        match &step.action {
+            Action::Start { nodes } => self.update_open(|lifetime| lifetime.start_nodes(plan, nodes, end)),
+            Action::Fault(fault) => self.inject(plan, step.index, fault),
+            Action::Join { id, .. } if let Some(joined) = plan.find_step_before(step.index, id) => finished = joined,
+            _ => {}
         }
-        let finished = match &step.action {
-            Action::Join { id, .. } => plan.steps.iter().find(|joined| joined.id.as_ref() == Some(id)),
-            _ => Some(step).filter(|step| !step.background),
-        };
-        for lifetime in self.by_step.values_mut() {
-            if finished.is_some_and(|finished| lifetime.is_over_after(finished)) {
-                lifetime.interval.end_at(end);
-            }
+        let ended = faults_over_after(finished);
+        if !step.background && !ended.is_empty() {
+            self.update_open(|lifetime| {
+                if ended.contains(&lifetime.fault.id) {
+                    lifetime.interval.end_at(end);
+                }
+            });
         }
+    }
+
+    /// Applies `change` to each lifetime that has no certain end yet.
+    fn update_open(&mut self, change: impl Fn(&mut Lifetime)) {
+        self.open.retain(|step| {
+            let lifetime = self.by_step.get_mut(step).expect("an open step has a lifetime");
+            change(lifetime);
+            lifetime.interval.ends == Point::NEVER
+        });
     }
 
     /// Returns the lifetime of the fault of the step with this index; `None` if the step injects no fault.
@@ -287,6 +286,7 @@ impl FaultTimeline {
             started: BTreeMap::new(),
         };
         self.by_step.insert(step, lifetime);
+        self.open.insert(step);
     }
 
     /// Returns whether a step before the one with this index may still replace the containers of a target of `fault`.
@@ -300,6 +300,19 @@ impl FaultTimeline {
         running
             .flat_map(|earlier| replaced_nodes(plan, earlier))
             .any(|node| fault.targets.nodes().contains(node))
+    }
+}
+
+/// Returns the IDs of the faults that have certainly ended once `step` has finished.
+fn faults_over_after(step: &Step) -> &[String] {
+    match &step.action {
+        Action::Fault(fault) if fault.duration == FaultDuration::Immediate => std::slice::from_ref(&fault.id),
+        Action::Heal { faults } => faults,
+        Action::Expect(Expect {
+            condition: Condition::Recovery { of },
+            ..
+        }) if !step.may_fail() => std::slice::from_ref(of),
+        _ => &[],
     }
 }
 
@@ -348,7 +361,8 @@ impl Plan {
 
     /// Returns the end of the first step from index `from` on whose action `matches`, or [`Point::NEVER`].
     pub fn find_step_end(&self, from: usize, matches: impl Fn(&Action) -> bool) -> Point {
-        let found = (self.steps.iter()).find(|step| step.index >= from && matches(&step.action));
+        let later = &self.steps[self.steps_before(from).len()..];
+        let found = later.iter().find(|step| matches(&step.action));
         found.map_or(Point::NEVER, |step| Point::after(step.index))
     }
 }

@@ -212,11 +212,11 @@ impl<'a> Analyzer<'a> {
         self.report(step.index, code::NO_ELIGIBLE_NODES, message, help);
     }
 
-    /// Warns if an `expect.recovery` for the fault `of` has no node to check, because other faults affect all targets
-    /// of that fault.
-    fn check_recovery_observable(&mut self, step: &Step, of: &str) {
+    /// Warns if an `expect.recovery` for `fault` has no node to check, because other faults affect all of its
+    /// targets.
+    fn check_recovery_observable(&mut self, step: &Step, fault: &Fault) {
         let plan = self.plan;
-        let Some(fault) = plan.fault(of) else { return };
+        let of = &fault.id;
         let nodes: Vec<&NodeName> = match &fault.targets {
             _ if fault.impact().partitions() => plan.network.nodes.iter().map(|node| &node.name).collect(),
             Targets::Nodes(names) => names.iter().collect(),
@@ -235,8 +235,9 @@ impl<'a> Analyzer<'a> {
 
     /// Returns the faults that are certainly active throughout `step`, except those that only slow their targets down.
     fn disabling_faults(&self, step: &Step) -> Vec<&'a Fault> {
-        let faults = self.plan.faults().map(|(_, fault)| fault);
+        let faults = self.sums.faults_before(step.index, Activity::Certainly).into_iter();
         faults
+            .map(|(_, fault)| fault)
             .filter(|fault| !fault.impact().only_degrades() && self.sums.is_active_throughout(&fault.id, step))
             .collect()
     }
@@ -296,7 +297,9 @@ impl<'a> Analyzer<'a> {
             let help = format!("add `heal = [\"{of}\"]` before this step");
             return self.report(step.index, code::RECOVERY_IMPOSSIBLE, message, help);
         }
-        self.check_recovery_observable(step, of);
+        if let Action::Fault(fault) = &self.plan.steps[injection].action {
+            self.check_recovery_observable(step, fault);
+        }
         let may_have_ended = |index: &usize| self.sums.fault_activity(of, *index) != Activity::Certainly;
         let required = RequiredProgress {
             key: "expect.recovery",

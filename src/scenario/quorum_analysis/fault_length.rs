@@ -2,8 +2,10 @@
 //!
 //! Unlike the rest of the analysis, this estimates how long the steps take, so it gives only warnings.
 
+use std::collections::BTreeSet;
+
 use trialnet_model::codes::scenario as code;
-use trialnet_model::fault::timeline::{FaultTimeline, Lifetime};
+use trialnet_model::fault::timeline::{Activity, FaultTimeline, Lifetime};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::ExpectedLiveness::MustHalt;
 use trialnet_model::{
@@ -34,13 +36,15 @@ impl Analyzer<'_> {
         let plan = self.plan;
         let schedule = self.estimate_schedule();
         let timeline = FaultTimeline::new(plan);
+        let reported: BTreeSet<usize> = self.problems.iter().map(|problem| problem.step).collect();
         for step in &plan.steps {
             let Action::Expect(expect) = &step.action else { continue };
-            if self.problems.iter().any(|problem| problem.step == step.index) {
+            if reported.contains(&step.index) {
                 continue;
             }
-            let mut earlier = (timeline.lifetimes()).filter(|lifetime| lifetime.interval.begins.step < step.index);
-            let found = earlier.find_map(|lifetime| {
+            let active = self.sums.faults_before(step.index, Activity::Possibly);
+            let found = active.into_iter().find_map(|(injection, _)| {
+                let lifetime = timeline.of_step(injection)?;
                 let message = self.describe_shortfall(&schedule, lifetime, (step, expect))?;
                 Some((message, &lifetime.fault.id))
             });
@@ -125,9 +129,13 @@ impl Analyzer<'_> {
         let injection = lifetime.interval.begins.step;
         // Only the blocks of the whole chain add up over the repetitions.
         let accumulates = matches!(expect.condition, Condition::Progress { .. }) && expect.nodes.is_none();
-        let repeats = (self.plan.repeats.iter()).filter(|repeat| accumulates && repeat.step == injection);
+        let repeats = if accumulates {
+            self.plan.repeats_of(injection).len()
+        } else {
+            0
+        };
         let mut end = match lifetime.fault.duration {
-            FaultDuration::For(time) => Some(schedule[injection].start + time * (1 + repeats.count() as u64)),
+            FaultDuration::For(time) => Some(schedule[injection].start + time * (1 + repeats as u64)),
             FaultDuration::UntilHealed => None,
             FaultDuration::UntilKubeletRestart | FaultDuration::Immediate => return None,
         };

@@ -3,7 +3,6 @@
 use trialnet_model::codes::scenario as code;
 use trialnet_model::fault::timeline::{Activity, Point};
 use trialnet_model::plan::membership::Membership;
-use trialnet_model::quorum::Effect;
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
 use trialnet_model::{Action, Fault, FaultDuration, Ms, Step};
 
@@ -19,8 +18,7 @@ impl Analyzer<'_> {
         let before = self.sums.before(index);
         let after = self.sums.after(index);
         // Progress that depends on a double signer is its purpose in a partition. Expectations are still checked.
-        let (_, effects) = self.sums.inputs(&after, &after.outages());
-        if after.liveness == Undetermined && effects.iter().any(|effect| matches!(effect, Effect::DoubleSigning(_))) {
+        if after.liveness == Undetermined && self.sums.has_double_signer(&after) {
             return;
         }
         if !after.is_inherently_undetermined() {

@@ -1,6 +1,7 @@
 //! The faults, upgrades and unstarted nodes of a plan, and the steps between which each may affect the quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
 use trialnet_model::fault::timeline::{Activity, FaultTimeline, Interval, Lifetime, Point};
 use trialnet_model::plan::upgrade::Upgrade;
@@ -59,8 +60,56 @@ impl<'a> Outage<'a> {
     }
 }
 
+/// Outages in the order of their beginning, with an index that finds the active ones without reading the others.
+pub(super) struct Outages<'a> {
+    all: Vec<Outage<'a>>,
+    /// For each outage, the nearest earlier one that ends later. Those in between have ended whenever it has.
+    outlasted_by: Vec<Option<usize>>,
+}
+
+impl<'a> Deref for Outages<'a> {
+    type Target = [Outage<'a>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.all
+    }
+}
+
+impl<'a> Outages<'a> {
+    fn new(all: Vec<Outage<'a>>) -> Self {
+        let mut outlasted_by = Vec::new();
+        for (index, outage) in all.iter().enumerate() {
+            let mut earlier = index.checked_sub(1);
+            while let Some(other) = earlier
+                && all[other].interval.ends <= outage.interval.ends
+            {
+                earlier = outlasted_by[other];
+            }
+            outlasted_by.push(earlier);
+        }
+        Self { all, outlasted_by }
+    }
+
+    /// Returns the indices of the outages that may be active at `point`, in ascending order.
+    pub(super) fn active_at(&self, point: Point) -> Vec<usize> {
+        let begun = self.all.partition_point(|outage| outage.interval.begins <= point);
+        let mut active = Vec::new();
+        let mut next = begun.checked_sub(1);
+        while let Some(index) = next {
+            if self.all[index].interval.ends > point {
+                active.push(index);
+                next = index.checked_sub(1);
+            } else {
+                next = self.outlasted_by[index];
+            }
+        }
+        active.reverse();
+        active
+    }
+}
+
 /// Returns the outages of a plan in step order. `net_at` returns the voting powers and links at a point.
-pub(super) fn find_outages<'a, 'n>(plan: &'a Plan, net_at: impl Fn(Point) -> &'n NetworkModel) -> Vec<Outage<'a>> {
+pub(super) fn find_outages<'a, 'n>(plan: &'a Plan, net_at: impl Fn(Point) -> &'n NetworkModel) -> Outages<'a> {
     let mut outages = Vec::new();
     for (index, node) in plan.network.nodes.iter().enumerate() {
         if node.is_started_by_step() {
@@ -80,7 +129,7 @@ pub(super) fn find_outages<'a, 'n>(plan: &'a Plan, net_at: impl Fn(Point) -> &'n
             _ => {}
         }
     }
-    outages
+    Outages::new(outages)
 }
 
 /// Returns the outage of a fault. A `kill` or `stop` has one for each set of targets for which it ends together.
@@ -173,4 +222,28 @@ fn stranded_nodes(plan: &Plan, upgrade: &Upgrade) -> BTreeSet<usize> {
         .filter(|(_, node)| stays(&node.name) && !node.is_started_by_fault())
         .map(|(index, _)| index)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_index_finds_the_active_outages_however_they_nest(lengths in vec(0_usize..8, 0..12)) {
+            let mut all = Vec::new();
+            for (step, length) in lengths.iter().enumerate() {
+                let interval = Interval::certain(Point::during(step), Point::after(step + length));
+                all.push(Outage::new(Cause::UpgradeBatch, Vec::new(), interval));
+            }
+            let outages = Outages::new(all);
+            for point in (0..20).flat_map(|step| [Point::before(step), Point::during(step), Point::after(step)]) {
+                let active = (0..outages.len()).filter(|index| outages[*index].activity(point) != Activity::Inactive);
+                prop_assert_eq!(outages.active_at(point), active.collect::<Vec<_>>());
+            }
+        }
+    }
 }

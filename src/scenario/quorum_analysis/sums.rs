@@ -9,7 +9,7 @@ use trialnet_model::quorum::effects::nets_of;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, QuorumAnalysis, evaluate};
 use trialnet_model::{Fault, Plan, Step};
 
-use super::outages::{Cause, Outage, find_outages};
+use super::outages::{Cause, Outage, Outages, find_outages};
 use crate::chaos::peak_effects;
 
 /// Whether the chain makes progress at one point of the plan.
@@ -55,7 +55,11 @@ pub(super) struct QuorumSums<'a> {
     plan: &'a Plan,
     /// Element `n` is the network after `n` voting power changes.
     nets: Vec<NetworkModel>,
-    outages: Vec<Outage<'a>>,
+    /// The point at which each voting power change has taken effect.
+    changes: Vec<Point>,
+    outages: Outages<'a>,
+    /// For each outage, the first one that has the same effects.
+    first_alike: Vec<usize>,
     /// The worst moments of the chaos schedule, each as the effects of the faults that are active together.
     chaos_effects: Vec<Vec<Effect>>,
     cache: RefCell<HashMap<CacheKey, QuorumAnalysis>>,
@@ -67,10 +71,16 @@ type CacheKey = (usize, Option<usize>, Vec<usize>);
 impl<'a> QuorumSums<'a> {
     pub(super) fn new(plan: &'a Plan, consensus: ConsensusModel) -> Self {
         let nets = nets_of(plan, consensus);
-        let outages = find_outages(plan, |point| &nets[count_power_changes(plan, point)]);
+        let changes: Vec<Point> = plan
+            .power_changes()
+            .map(|(step, ..)| Point::after(step.index))
+            .collect();
+        let outages = find_outages(plan, |point| &nets[count_power_changes(&changes, point)]);
         Self {
             plan,
             nets,
+            changes,
+            first_alike: find_first_alike(&outages),
             outages,
             chaos_effects: worst_chaos_effects(plan),
             cache: RefCell::default(),
@@ -91,9 +101,9 @@ impl<'a> QuorumSums<'a> {
         self.at(Point::after(step))
     }
 
-    /// Returns the outlook with the voting powers at `point`, if each outage has this `activity`.
+    /// Returns the outlook with the voting powers at `point`, if each outage that may be active there has this `activity`.
     pub(super) fn assuming(&self, point: Point, activity: impl Fn(&Outage<'_>) -> Activity) -> Outlook {
-        self.calculate(count_power_changes(self.plan, point), activity)
+        self.calculate(point, 0, activity)
     }
 
     /// Returns the outlook at `point` without the outages that `is_ignored` accepts.
@@ -107,9 +117,7 @@ impl<'a> QuorumSums<'a> {
     /// Returns the outlook once the first `done` voting power changes of a step have taken effect.
     pub(super) fn after_changes(&self, step: usize, done: usize) -> Outlook {
         let point = Point::before(step);
-        self.calculate(count_power_changes(self.plan, point) + done, |outage| {
-            outage.activity(point)
-        })
+        self.calculate(point, done, |outage| outage.activity(point))
     }
 
     /// Returns the indices of the steps at whose start `step` may be running: its own and, for a background step, those
@@ -121,6 +129,13 @@ impl<'a> QuorumSums<'a> {
     /// Returns the network of `outlook`, and the effects of the outages with these indices.
     pub(super) fn inputs(&self, outlook: &Outlook, outages: &[usize]) -> (&NetworkModel, Vec<Effect>) {
         (&self.nets[outlook.changes], self.effects(outages))
+    }
+
+    /// Returns whether a double signer may run in `outlook`.
+    pub(super) fn has_double_signer(&self, outlook: &Outlook) -> bool {
+        let outages = outlook.certain.iter().chain(&outlook.possible);
+        let mut effects = outages.flat_map(|index| &self.outages[*index].effects);
+        effects.any(|effect| matches!(effect, Effect::DoubleSigning(_)))
     }
 
     /// Checks whether adding a fault of the chaos schedule to the steps' faults may cost the chain its quorum. If so,
@@ -135,9 +150,33 @@ impl<'a> QuorumSums<'a> {
 
     /// Returns whether the fault `id` is active on any of its targets at the start of the step with this index.
     pub(super) fn fault_activity(&self, id: &str, step: usize) -> Activity {
-        let outages = self.outages.iter().filter(|outage| outage.is_of(id));
-        let activities = outages.map(|outage| outage.activity(Point::before(step)));
+        let point = Point::before(step);
+        let active = self
+            .outages
+            .active_at(point)
+            .into_iter()
+            .map(|index| &self.outages[index]);
+        let activities = active
+            .filter(|outage| outage.is_of(id))
+            .map(|outage| outage.activity(point));
         activities.max().unwrap_or(Activity::Inactive)
+    }
+
+    /// Returns the faults that have at least this `activity` at the start of the step with this index, in step order.
+    /// Each comes with the index of the step that injects it.
+    pub(super) fn faults_before(&self, step: usize, activity: Activity) -> Vec<(usize, &'a Fault)> {
+        let point = Point::before(step);
+        let mut faults = Vec::new();
+        for index in self.outages.active_at(point) {
+            let outage = &self.outages[index];
+            if let Some(fault) = outage.fault()
+                && outage.activity(point) >= activity
+            {
+                faults.push((outage.interval.begins.step, fault));
+            }
+        }
+        faults.dedup_by_key(|(injection, _)| *injection);
+        faults
     }
 
     /// Whether the fault `id` is certainly active for as long as `step` runs.
@@ -172,10 +211,13 @@ impl<'a> QuorumSums<'a> {
         outages.iter().filter_map(name).collect()
     }
 
-    fn calculate(&self, changes: usize, activity: impl Fn(&Outage<'_>) -> Activity) -> Outlook {
+    /// Returns the outlook at `point`, after `further_changes` more voting power changes.
+    fn calculate(&self, point: Point, further_changes: usize, activity: impl Fn(&Outage<'_>) -> Activity) -> Outlook {
+        let changes = count_power_changes(&self.changes, point) + further_changes;
         let mut certain = Vec::new();
         let mut possible = Vec::new();
-        for (index, outage) in self.outages.iter().enumerate() {
+        for index in self.outages.active_at(point) {
+            let outage = &self.outages[index];
             match (activity(outage), &outage.effects[..]) {
                 (Activity::Inactive, _) | (_, []) => {}
                 (Activity::Certainly, _) if outage.is_effective => certain.push(index),
@@ -208,14 +250,23 @@ impl<'a> QuorumSums<'a> {
     }
 
     fn evaluate_cached(&self, changes: usize, moment: Option<usize>, outages: &[usize]) -> QuorumAnalysis {
-        let mut cache = self.cache.borrow_mut();
-        let analysis = cache.entry((changes, moment, outages.to_vec())).or_insert_with(|| {
-            let mut effects = self.effects(outages);
-            if let Some(moment) = moment {
-                effects.extend_from_slice(&self.chaos_effects[moment]);
+        // A long scenario repeats few faults, and a node that is down twice is as down as once.
+        let mut distinct = Vec::new();
+        for first in outages.iter().map(|index| self.first_alike[*index]) {
+            if !distinct.contains(&first) {
+                distinct.push(first);
             }
-            evaluate(&self.nets[changes], &effects)
-        });
+        }
+        let mut cache = self.cache.borrow_mut();
+        let analysis = cache
+            .entry((changes, moment, distinct))
+            .or_insert_with_key(|(.., distinct)| {
+                let mut effects = self.effects(distinct);
+                if let Some(moment) = moment {
+                    effects.extend_from_slice(&self.chaos_effects[moment]);
+                }
+                evaluate(&self.nets[changes], &effects)
+            });
         analysis.clone()
     }
 
@@ -227,11 +278,24 @@ impl<'a> QuorumSums<'a> {
     }
 }
 
-/// Returns the number of voting power changes that have taken effect at `point`.
-fn count_power_changes(plan: &Plan, point: Point) -> usize {
-    plan.power_changes()
-        .filter(|(step, ..)| Point::after(step.index) <= point)
-        .count()
+/// Returns the number of voting power `changes` that have taken effect at `point`.
+fn count_power_changes(changes: &[Point], point: Point) -> usize {
+    changes.partition_point(|change| *change <= point)
+}
+
+/// Returns for each outage the index of the first one with the same effects. An outage of unknown nodes is like no
+/// other, because each may take down different ones.
+fn find_first_alike(outages: &[Outage<'_>]) -> Vec<usize> {
+    let mut by_effects = HashMap::new();
+    let mut first_alike = Vec::new();
+    for (index, Outage { effects, .. }) in outages.iter().enumerate() {
+        if effects.iter().any(|effect| matches!(effect, Effect::SomeDown { .. })) {
+            first_alike.push(index);
+        } else {
+            first_alike.push(*by_effects.entry(effects).or_insert(index));
+        }
+    }
+    first_alike
 }
 
 /// Returns the worst moments of the chaos schedule, each as the combined effects of its faults on the quorum. Returns
@@ -240,5 +304,26 @@ fn worst_chaos_effects(plan: &Plan) -> Vec<Vec<Effect>> {
     match &plan.chaos {
         Some(chaos) if !chaos.allow_halt => peak_effects(plan, &chaos.schedule, chaos.margin),
         _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::{FaultDuration, Ms};
+
+    use super::super::tests::mesh;
+    use super::*;
+
+    #[test]
+    fn a_fault_that_many_steps_repeat_is_calculated_once() {
+        let mut plan = mesh(&[10; 4]);
+        for number in 0..50 {
+            plan = plan.kill(&format!("kill-{number}"), &[0], FaultDuration::For(Ms::secs(1)));
+        }
+        let sums = QuorumSums::new(&plan.0, ConsensusModel::Bft);
+        for step in 0..50 {
+            assert_eq!(sums.after(step).liveness, ExpectedLiveness::MustProgress);
+        }
+        assert_eq!(sums.cache.borrow().len(), 1);
     }
 }

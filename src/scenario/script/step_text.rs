@@ -114,13 +114,22 @@ impl StepText {
         Self::new(step.to_table())
     }
 
-    pub(super) fn heals(&self, fault: &str) -> bool {
-        self.has("heal") && self.refers_to(fault)
+    /// Returns texts among which are the IDs of all faults that the step heals; none if it is no `heal` step.
+    pub(super) fn healed_faults(&self) -> Vec<&str> {
+        if !self.has("heal") {
+            return Vec::new();
+        }
+        self.parts().collect()
     }
 
     /// Returns whether the step has the string `id`, or the selector `@id`.
     pub(super) fn refers_to(&self, id: &str) -> bool {
-        self.body.split(['"', '\'', '@']).any(|part| part == id)
+        self.parts().any(|part| part == id)
+    }
+
+    /// Splits the text so that each string, and the ID in each selector `@id`, is a part.
+    fn parts(&self) -> impl Iterator<Item = &str> {
+        self.body.split(['"', '\'', '@'])
     }
 
     /// Returns whether validation chooses or checks the step's nodes according to the active faults.

@@ -43,10 +43,9 @@ fn check_never_started(
     steps: &[At<raw::Step>],
     out: &mut Reporter<'_>,
 ) {
-    let planned = |index: usize| net.plan.steps.iter().any(|step| step.index == index);
     // A rejected step may be the missing `start`, and it has already been reported.
     let may_start = |step: &raw::Step| matches!(step.present.among(&ACTIONS)[..], [] | [("start" | "scale", _), ..]);
-    let unclear = (0..steps.len()).any(|index| may_start(&steps[index]) && !planned(index));
+    let unclear = (0..steps.len()).any(|index| may_start(&steps[index]) && net.plan.step_at(index).is_none());
     let nodes = &net.plan.network.nodes;
     if unclear || !net.nodes_known || nodes.iter().all(|node| node.start == Start::Manual) {
         return;

@@ -472,7 +472,7 @@ fn validate_join(
     let id = join.id.as_ref()?;
     let index = resolve_ref(ctx, id, RefKind::Background, out)?;
     let is_never = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.window == Window::Never);
-    if ctx.plan.steps.iter().any(|step| step.index == index && is_never(step)) {
+    if ctx.plan.step_at(index).is_some_and(is_never) {
         let message = format!("cannot join `{id}`: it runs until the end of the run");
         let help = "remove the `join`; the expectation is judged when the run ends";
         let label = "refers to a `never` expectation";

@@ -1,6 +1,6 @@
 use super::Activity::{Certainly, Inactive, Possibly};
 use super::*;
-use crate::{Disruption, Expect, Ms, Removal, Repeat, Window, sample};
+use crate::{Disruption, Ms, Removal, Repeat, Window, sample};
 
 const TIMED: FaultDuration = FaultDuration::For(Ms::secs(5));
 const HELD: FaultDuration = FaultDuration::UntilHealed;
@@ -161,4 +161,19 @@ fn a_standing_delay_comes_first_and_never_ends() {
     ] {
         assert_eq!(other.standing_delays(), [""; 0]);
     }
+}
+
+#[test]
+fn a_further_step_updates_only_the_faults_that_have_not_ended() {
+    let mut later = Vec::new();
+    for number in 0..20 {
+        let id = format!("kill-{number}");
+        later.push(Action::Fault(fault(&id, sample::KILL, &["b"], HELD)));
+        later.push(match number % 2 {
+            0 => Action::Heal { faults: vec![id] },
+            _ => start(&["b"]),
+        });
+    }
+    let timeline = FaultTimeline::new(&plan(fault("f", sample::KILL, &["a"], HELD), later));
+    assert_eq!(timeline.open, [0].into());
 }

@@ -1,6 +1,6 @@
 //! The result of the steps phase, and the read-only view of it against which the next step is validated.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use trialnet_model::codes::scenario as code;
@@ -26,6 +26,36 @@ pub(crate) struct NamedStep {
     pub(crate) background: bool,
 }
 
+/// All steps of a file that have an ID by which other steps can refer to them.
+#[derive(Debug, Default)]
+pub(crate) struct NamedSteps {
+    /// In the order of the file.
+    all: Vec<NamedStep>,
+    /// The position in `all` of the first step with each ID.
+    positions: BTreeMap<String, usize>,
+}
+
+impl NamedSteps {
+    pub(super) fn push(&mut self, step: NamedStep) {
+        self.positions.entry(step.id.clone()).or_insert(self.all.len());
+        self.all.push(step);
+    }
+
+    /// Returns the first step with this ID.
+    pub(crate) fn find(&self, id: &str) -> Option<&NamedStep> {
+        Some(&self.all[*self.positions.get(id)?])
+    }
+
+    pub(crate) fn last(&self) -> Option<&NamedStep> {
+        self.all.last()
+    }
+
+    /// Returns the steps with a lower index than `index`.
+    pub(super) fn before(&self, index: usize) -> &[NamedStep] {
+        &self.all[..self.all.partition_point(|step| step.index < index)]
+    }
+}
+
 /// The steps validated so far.
 pub(crate) struct CheckedSteps<'a> {
     /// A copy of the network, prepared for these steps. Its plan also has the settings and the valid steps.
@@ -33,8 +63,9 @@ pub(crate) struct CheckedSteps<'a> {
     pub(crate) settings: &'a CheckedSettings,
     /// For each step in the plan, the byte range of its action key in the scenario file.
     pub(crate) spans: Vec<Span>,
-    /// All steps of the file that have an ID by which other steps can refer to them.
-    pub(crate) ids: Vec<NamedStep>,
+    pub(crate) ids: NamedSteps,
+    /// The positions in the plan of the background steps that have not been joined.
+    unjoined: Vec<usize>,
     /// The action keys, such as `kill`, of the rejected steps; "" for a step whose action is unknown. Later steps omit
     /// errors that such a rejection may have caused, and the quorum analysis runs only if there is none.
     pub(crate) rejected_actions: BTreeSet<&'static str>,
@@ -52,14 +83,23 @@ impl<'a> CheckedSteps<'a> {
             net,
             settings,
             spans: Vec::new(),
-            ids: Vec::new(),
+            ids: NamedSteps::default(),
+            unjoined: Vec::new(),
             rejected_actions: BTreeSet::new(),
         }
     }
 
     /// Appends a valid step whose action key has the span `key`.
     pub(crate) fn push(&mut self, step: Step, key: &Span) {
-        self.net.plan.steps.push(step);
+        let steps = &mut self.net.plan.steps;
+        if let Action::Join { id, .. } = &step.action {
+            self.unjoined
+                .retain(|position| steps[*position].id.as_ref() != Some(id));
+        }
+        if step.background {
+            self.unjoined.push(steps.len());
+        }
+        steps.push(step);
         self.spans.push(key.clone());
     }
 
@@ -114,12 +154,7 @@ impl StepContext<'_> {
 
     /// Returns earlier background steps that have not been joined, and so may still be running.
     pub(crate) fn unjoined_steps(&self) -> impl Iterator<Item = &Step> {
-        let joined = |step: &Step| {
-            let joins = |other: &Step| matches!(&other.action, Action::Join { id, .. } if Some(id) == step.id.as_ref());
-            self.plan.steps.iter().any(joins)
-        };
-        let steps = self.plan.steps.iter();
-        steps.filter(move |step| step.background && !joined(step))
+        self.steps.unjoined.iter().map(|position| &self.plan.steps[*position])
     }
 
     /// Returns the 1-based number of the first `api_outage` step, if there is one.
@@ -178,13 +213,8 @@ impl StepContext<'_> {
         includes: impl Fn(&NetworkSummary) -> bool,
     ) -> Option<Variables> {
         let variables = self.net.placeholder_variables(node)?;
-        let is_running = |step: &NamedStep| match self.plan.steps.iter().find(|own| own.index == step.index) {
-            // Only the network that runs a background step knows when it is joined.
-            Some(planned) if planned.remote().is_some() => step.background,
-            _ => self.unjoined_steps().any(|own: &Step| own.index == step.index),
-        };
-        let finished =
-            (self.steps.ids.iter()).filter(|step| step.action == "run" && step.index < self.index && !is_running(step));
+        let earlier = self.steps.ids.before(self.index).iter();
+        let finished = earlier.filter(|step| step.action == "run" && !self.may_be_running(step));
         let steps: Value = finished
             .map(|step| (&step.id, json!({ "stdout": PLACEHOLDER, "stderr": PLACEHOLDER })))
             .collect();
@@ -193,6 +223,17 @@ impl StepContext<'_> {
             .map(|network| Some((network.name.clone(), network.variables.clone()?)))
             .collect();
         Some(variables.with("steps", &steps).with_networks(networks?))
+    }
+
+    fn may_be_running(&self, earlier: &NamedStep) -> bool {
+        // Only the network that runs a background step knows when it is joined.
+        earlier.background
+            && (self.is_remote(earlier.index) || self.unjoined_steps().any(|own| own.index == earlier.index))
+    }
+
+    /// Returns whether another network runs the step with this index.
+    pub(super) fn is_remote(&self, index: usize) -> bool {
+        self.plan.step_at(index).is_some_and(|step| step.remote().is_some())
     }
 
     /// Applies the step's `action` to the fault timeline. For a rejected step, that is the valid part of its action.

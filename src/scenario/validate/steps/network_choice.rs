@@ -41,14 +41,13 @@ pub(super) fn find_owner(ctx: &StepContext<'_>, step: &At<raw::Step>, out: &mut 
     if step.present.has("network") || ctx.net.networks.all.is_empty() {
         return resolve_network(ctx.net, step.network.as_ref(), out);
     }
-    if let Some(id) = step.join.as_ref().and_then(|join| join.id.as_ref()) {
-        let joined = ctx.plan.steps.iter().find(|step| step.id.as_ref() == Some(&id.value));
-        if let Some(joined) = joined {
-            return match joined.remote() {
-                Some(remote) => Some(remote.network.clone()),
-                None => Some(ctx.net.networks.own.clone()),
-            };
-        }
+    if let Some(id) = step.join.as_ref().and_then(|join| join.id.as_ref())
+        && let Some(joined) = ctx.plan.find_step_before(ctx.index, id)
+    {
+        return match joined.remote() {
+            Some(remote) => Some(remote.network.clone()),
+            None => Some(ctx.net.networks.own.clone()),
+        };
     }
     let on_host = matches!(ctx.action, "wait" | "join" | "run") && !step.run.iter().any(|run| run.present.has("node"));
     if on_host && !step.when.as_ref().is_some_and(|when| when.present.has("within")) {
@@ -97,8 +96,7 @@ pub(super) fn require_own_step(
     index: usize,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    let step = net.plan.steps.iter().find(|step| step.index == index);
-    let Some(RemoteStep { network, .. }) = step.and_then(Step::remote) else {
+    let Some(RemoteStep { network, .. }) = net.plan.step_at(index).and_then(Step::remote) else {
         return Some(());
     };
     let message = format!("step `{id}` belongs to the network `{network}`");

@@ -1,8 +1,9 @@
 //! Step IDs, and the references from one step to another.
 
+use trialnet_model::Action;
 use trialnet_model::codes::scenario as code;
 
-use super::context::{NamedStep, StepContext};
+use super::context::{NamedStep, NamedSteps, StepContext};
 use super::keys::ACTIONS;
 use super::network_choice::require_own_step;
 use crate::diag::{Span, did_you_mean, list};
@@ -46,16 +47,17 @@ impl RefKind {
 
     /// Returns whether the step `known` is of this kind.
     fn accepts(self, ctx: &StepContext<'_>, known: &NamedStep) -> bool {
-        let is_fault = |id: &str| ctx.plan.faults().any(|(_, fault)| fault.id == id);
+        let action = ctx.plan.step_at(known.index).map(|step| &step.action);
+        let is_fault = matches!(action, Some(Action::Fault(_)));
         let kind = FaultType::find(&known.action);
         match self {
             // `scale` is a fault only if it stops nodes.
-            Self::Fault | Self::Healable if known.action == "scale" => is_fault(&known.id),
+            Self::Fault | Self::Healable if known.action == "scale" => is_fault,
             // `apply` and `patch` are faults only if they replace or remove pods.
-            Self::Fault => kind.is_some() || matches!(&*known.action, "apply" | "patch") && is_fault(&known.id),
+            Self::Fault => kind.is_some() || matches!(&*known.action, "apply" | "patch") && is_fault,
             // Moving a key does not change voting power.
-            Self::HaltCause if ctx.plan.upgrades().any(|(_, upgrade)| upgrade.id == known.id) => false,
-            Self::HaltCause => kind.is_some() || known.action == "validators" || is_fault(&known.id),
+            Self::HaltCause if matches!(action, Some(Action::Upgrade(_))) => false,
+            Self::HaltCause => kind.is_some() || known.action == "validators" || is_fault,
             Self::Healable => kind.is_some_and(|kind| !kind.transient),
             Self::Tx => known.action == "tx",
             Self::Background => known.background,
@@ -68,8 +70,8 @@ impl RefKind {
 }
 
 /// Collects all step IDs up front, to distinguish forward references from unknown IDs.
-pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Vec<NamedStep> {
-    let mut ids = Vec::new();
+pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> NamedSteps {
+    let mut ids = NamedSteps::default();
     for (index, step) in steps.iter().enumerate() {
         let Some(&(keyword, key)) = step.present.among(&ACTIONS).first() else {
             continue;
@@ -101,8 +103,8 @@ pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Ve
 }
 
 /// Returns where the first step with this ID is defined.
-pub(crate) fn id_span(ids: &[NamedStep], id: &str) -> Option<Span> {
-    ids.iter().find(|step| step.id == id).map(|step| step.at.clone())
+pub(crate) fn id_span(ids: &NamedSteps, id: &str) -> Option<Span> {
+    ids.find(id).map(|step| step.at.clone())
 }
 
 /// Reports that the ID at `span` is already in use. `first` is its first definition, if known.
@@ -128,14 +130,8 @@ pub(super) fn resolve_or_latest(
     if ctx.has_parse_error {
         return None;
     }
-    let is_remote = |index: usize| {
-        ctx.plan
-            .steps
-            .iter()
-            .any(|step| step.index == index && step.remote().is_some())
-    };
-    let fits = |known: &&NamedStep| known.index < ctx.index && !is_remote(known.index) && expected.accepts(ctx, known);
-    match ctx.steps.ids.iter().rfind(fits) {
+    let mut earlier = ctx.steps.ids.before(ctx.index).iter();
+    match earlier.rfind(|known| !ctx.is_remote(known.index) && expected.accepts(ctx, known)) {
         Some(latest) => Some(At::new(&ctx.key, latest.id.clone())),
         // The step with an unknown action may be the one.
         None if ctx.may_have_rejected(&[]) => None,
@@ -159,37 +155,26 @@ pub(super) fn resolve_ref(
     expected: RefKind,
     out: &mut Reporter<'_>,
 ) -> Option<usize> {
-    let current = ctx.index;
     let what = expected.describe();
-    let fits = |known: &NamedStep| expected.accepts(ctx, known);
-    let earlier = ctx
-        .steps
-        .ids
-        .iter()
-        .filter(|known| fits(known) && known.index < current);
-    let earlier: Vec<&str> = earlier.map(|known| known.id.as_str()).collect();
-    let help = if earlier.is_empty() {
-        format!("no earlier step is {what}")
-    } else if earlier.iter().all(|known| known.starts_with("step-")) {
-        let known = list(&earlier, 6);
-        format!("add `id = \"{id}\"` to the step that you mean, or use its default ID: {known}")
-    } else {
-        did_you_mean(&id.value, earlier)
-    };
-    let Some(known) = ctx.steps.ids.iter().find(|known| known.id == id.value).cloned() else {
+    let Some(known) = ctx.steps.ids.find(id) else {
         let message = format!("unknown step ID `{id}`: expected {what}");
-        return out.reject(code::UNKNOWN_ID, &id.at, message, "not found", help);
+        return out.reject(
+            code::UNKNOWN_ID,
+            &id.at,
+            message,
+            "not found",
+            suggest_step(ctx, id, expected),
+        );
     };
-    if known.index >= current {
+    if known.index >= ctx.index {
         let message = format!("step `{id}` does not run before this step");
         let help = "reorder the steps; they run in file order";
         let problem = out.report(code::LATE_REFERENCE, &id.at, message, "refers to a later step", help);
         problem.add_related(&known.at, "defined here");
         return None;
     }
-    let fits = fits(&known);
     require_own_step(ctx.net, id, known.index, out)?;
-    if fits {
+    if expected.accepts(ctx, known) {
         return Some(known.index);
     }
     let action = &known.action;
@@ -203,7 +188,28 @@ pub(super) fn resolve_ref(
         (RefKind::Healable, Some(_)) => format!("a {action} ends on its own"),
         _ => "wrong kind of step".into(),
     };
-    let problem = out.report(code::WRONG_KIND, &id.at, message, &label, help);
+    let problem = out.report(
+        code::WRONG_KIND,
+        &id.at,
+        message,
+        &label,
+        suggest_step(ctx, id, expected),
+    );
     problem.add_related(&known.at, format!("`{id}`"));
     None
+}
+
+/// Returns help for a reference `id` that names no earlier step of the required kind.
+fn suggest_step(ctx: &StepContext<'_>, id: &str, expected: RefKind) -> String {
+    let earlier = ctx.steps.ids.before(ctx.index).iter();
+    let fitting = earlier.filter(|known| expected.accepts(ctx, known));
+    let ids: Vec<&str> = fitting.map(|known| known.id.as_str()).collect();
+    if ids.is_empty() {
+        format!("no earlier step is {}", expected.describe())
+    } else if ids.iter().all(|known| known.starts_with("step-")) {
+        let known = list(&ids, 6);
+        format!("add `id = \"{id}\"` to the step that you mean, or use its default ID: {known}")
+    } else {
+        did_you_mean(id, ids)
+    }
 }

@@ -60,6 +60,9 @@ impl TrackedFault {
 
     /// Removes the targets for which the fault has ended by `point`. Returns whether any remain.
     fn advance(&mut self, plan: &Plan, lifetime: &Lifetime, point: Point) -> bool {
+        if lifetime.first_end() > point {
+            return true;
+        }
         let targets = self.fault.targets.nodes().iter();
         let ended: Nodes = plan.target_indices(targets.filter(|target| lifetime.on_target(target).ends <= point));
         self.targets.retain(|node| !ended.contains(node));
