@@ -101,6 +101,6 @@ pub(crate) fn is_within(view: &View, step: usize, draft: &DraftFinding) -> bool 
 
 /// Whether a step with `fails_with` is running, so that a finding may still turn out to be declared.
 pub(crate) fn is_undecided(view: &View) -> bool {
-    let mut steps = view.run.plan().steps.iter();
-    view.run.closed().is_none() && steps.any(|step| step.fails_with.is_some() && view.steps[step.index].is_running())
+    let steps = &view.run.plan().steps;
+    view.run.closed().is_none() && view.steps.running().any(|step| steps[step].fails_with.is_some())
 }

@@ -8,6 +8,8 @@ use trialnet_model::codes::scenario::CONTRADICTION;
 use trialnet_model::fault::timeline::{FaultTimeline, Point};
 use trialnet_model::{Action, Condition, Finality, Plan, Step};
 
+use crate::view::run::Run;
+
 /// Whether the step expects the chain to commit or to finalize no blocks.
 pub(crate) fn expects_no_quorum(step: &Step) -> bool {
     let Action::Expect(expect) = &step.action else {
@@ -21,15 +23,15 @@ pub(crate) fn expects_no_quorum(step: &Step) -> bool {
 
 /// Returns the index of a step that declares the quorum lost through a fault or validator change whose ID `is_active`,
 /// or that allows a stall during such a fault.
-pub(crate) fn find_declared_halt(plan: &Plan, is_active: impl Fn(&str) -> bool) -> Option<usize> {
-    if let Some(step) = plan
-        .steps
-        .iter()
+pub(crate) fn find_declared_halt(run: &Run, is_active: impl Fn(&str) -> bool) -> Option<usize> {
+    let plan = run.plan();
+    if let Some(step) = run
+        .allowing_steps()
         .find(|step| step.stalling_fault().is_some_and(&is_active))
     {
         return Some(step.index);
     }
-    for step in &plan.steps {
+    for step in run.allowing_steps() {
         if !step.overrules_quorum() || !expects_no_quorum(step) {
             continue;
         }
@@ -46,12 +48,12 @@ pub(crate) fn find_declared_halt(plan: &Plan, is_active: impl Fn(&str) -> bool) 
 }
 
 /// Returns the index of a step that declares that a quorum remains under all the faults with the IDs `active`.
-pub(crate) fn find_declared_quorum(plan: &Plan, active: &[&str]) -> Option<usize> {
-    for step in &plan.steps {
+pub(crate) fn find_declared_quorum(run: &Run, active: &[&str]) -> Option<usize> {
+    for step in run.allowing_steps() {
         if !step.overrules_quorum() || expects_no_quorum(step) {
             continue;
         }
-        let tolerated = unhealed_faults(plan, step);
+        let tolerated = unhealed_faults(run.plan(), step);
         if active.iter().all(|id| tolerated.iter().any(|other| other == id)) {
             return Some(step.index);
         }

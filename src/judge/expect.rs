@@ -209,10 +209,7 @@ impl Expectations {
     /// Returns a fault that did not work as declared during `step`. Even an expectation that was met is then invalid.
     fn find_failed_fault(&self, view: &View, step: usize) -> Option<Excuse> {
         let until = self.decided_at(step).or(view.run.closed()).unwrap_or(view.run.now());
-        let mut failed = view
-            .faults
-            .iter()
-            .filter_map(|tracked| Excuse::of_fault(view, tracked.id()));
+        let mut failed = view.faults.invalid().filter_map(|fault| Excuse::of_fault(view, fault));
         failed.find(|excuse| excuse.overlaps(view.steps.began(&view.run, step), until))
     }
 

@@ -70,7 +70,7 @@ impl Tally {
         self.was_fine |= exemption.is_none();
         if self.current_exemption.map(|(current, _)| current) != exemption {
             // Add the time of the exemption that ends now to the totals.
-            self.exempt_times = self.exempt_times(view);
+            add_time(&mut self.exempt_times, view, self.current_exemption);
             self.current_exemption = exemption.map(|exemption| (exemption, now));
         }
     }
@@ -90,15 +90,19 @@ impl Tally {
     /// Returns for how long each exemption has applied between the network's readiness and its teardown.
     pub(crate) fn exempt_times(&self, view: &View) -> BTreeMap<Exemption, Ms> {
         let mut times = self.exempt_times.clone();
-        if let Some((exemption, since)) = self.current_exemption {
-            let end = view.run.closed().unwrap_or(view.run.now());
-            // A network that never became ready has no time to count.
-            let start = since.max(view.run.ready().unwrap_or(end));
-            let time = times.entry(exemption).or_default();
-            *time = *time + end.since(start);
-        }
+        add_time(&mut times, view, self.current_exemption);
         times
     }
+}
+
+/// Adds to `times` for how long the `current` exemption has applied, if there is one.
+fn add_time(times: &mut BTreeMap<Exemption, Ms>, view: &View, current: Option<(Exemption, Ms)>) {
+    let Some((exemption, since)) = current else { return };
+    let end = view.run.closed().unwrap_or(view.run.now());
+    // A network that never became ready has no time to count.
+    let start = since.max(view.run.ready().unwrap_or(end));
+    let time = times.entry(exemption).or_default();
+    *time = *time + end.since(start);
 }
 
 /// The evaluations and the findings of all checks.

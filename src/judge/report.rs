@@ -83,7 +83,7 @@ impl Judge {
     pub fn step_report(&self, step: &Step) -> StepReport {
         let view = &self.view;
         let track = &view.steps[step.index];
-        let fault = view.faults.iter().find(|tracked| tracked.step() == Some(step.index));
+        let fault = view.faults.of_step(step.index).next();
         let (mut state, mut observed) = match self.step_outcome(step.index) {
             StepOutcome::Pending(observed) => (StepEnd::NotReached, observed),
             StepOutcome::Met(observed) => (StepEnd::Ok, observed),

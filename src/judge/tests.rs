@@ -394,11 +394,25 @@ impl Sim {
             let cached = self.judge.view.quorum.clone();
             self.judge.view.recompute_quorum();
             assert_eq!(self.judge.view.quorum, cached, "`QuorumInputs` lacks an input");
+            self.check_current_faults();
         }
         if let Some(due) = self.judge.next_due() {
             assert!(due > Ms(self.at), "due {due} is not later than {}", self.at);
         }
         self.records.push(record);
+    }
+
+    /// Checks that the current faults include each one that can still matter, and none that has recovered.
+    fn check_current_faults(&self) {
+        let faults = &self.judge.view.faults;
+        let now = Ms(self.at);
+        for tracked in faults.iter() {
+            let id = &tracked.fault().id;
+            let is_listed = faults.current().any(|other| other.id() == tracked.id());
+            assert_eq!(is_listed, tracked.is_current(), "{id}");
+            let matters = tracked.may_be_in_effect(now) || tracked.is_certain(now) || tracked.is_active(now);
+            assert!(is_listed || !matters && tracked.awaited_catch_up().is_none(), "{id}");
+        }
     }
 
     /// Simulates `time` milliseconds. Each node is polled every 200 ms, and unchanged responses are recorded once a

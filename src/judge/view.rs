@@ -34,7 +34,7 @@ mod quorum_calculator;
 mod readiness;
 mod records;
 pub(crate) mod recovery;
-mod run;
+pub(crate) mod run;
 pub(crate) mod series;
 pub(crate) mod settle;
 pub(crate) mod steps;
@@ -130,7 +130,7 @@ impl View {
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Ms> {
         let of_faults = self
             .faults
-            .iter()
+            .current()
             .flat_map(|tracked| [tracked.recovery_deadline(), tracked.certain_until()]);
         let of_joining_nodes = self
             .quorum

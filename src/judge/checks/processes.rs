@@ -126,7 +126,7 @@ fn restart_draft(view: &View, node: NodeId, generation: u32) -> DraftFinding {
 
 /// Returns the error with which a fault expects the node with this name to exit now, if any.
 fn find_expected_refusal<'a>(view: &'a View, node: &NodeName) -> Option<&'a str> {
-    let mut active = view.faults.iter().filter(|tracked| tracked.is_declared());
+    let mut active = view.faults.current().filter(|tracked| tracked.is_declared());
     active
         .find(|tracked| tracked.fault().started_nodes().contains(node))?
         .fault()

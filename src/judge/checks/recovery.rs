@@ -37,7 +37,7 @@ impl Check for Recovery {
         if view.run.interrupted() || self.result.is_some() {
             return;
         }
-        for fault in view.faults.iter().map(FaultTrack::id) {
+        for fault in view.faults.current().map(FaultTrack::id) {
             if self.chaos_deadline(view, fault).is_some_and(|due| view.run.now() > due) {
                 self.judged_faults.insert(fault);
                 report_chaos_targets(view, fault, ledger);
@@ -71,7 +71,7 @@ impl Check for Recovery {
             .catch_up()
             .map(|catch_up| catch_up.since() + view.run.plan().timeouts.settle);
         view.faults
-            .iter()
+            .current()
             .filter_map(|tracked| self.chaos_deadline(view, tracked.id()))
             .chain(settle)
             .collect()

@@ -203,6 +203,6 @@ fn find_hindrance(view: &View, node: NodeId) -> Option<FaultId> {
 /// Returns the active faults that target `node`, or a service that it requires.
 fn active_faults(view: &View, node: NodeId) -> impl DoubleEndedIterator<Item = &FaultTrack> {
     view.faults
-        .iter()
+        .current()
         .filter(move |tracked| tracked.is_declared() && tracked.applies_to(node))
 }

@@ -83,7 +83,9 @@ fn describe_scoped_progress(view: &View, scope: &FaultScope) -> String {
 
 /// Returns the last verified repetition of the fault with this `id`.
 fn find_last_repetition(view: &View, id: &str) -> Option<FaultId> {
-    view.faults
-        .ids_where(|tracked| tracked.matches_id(id) && tracked.verified().is_some())
-        .pop()
+    let last = view
+        .faults
+        .repetitions(id)
+        .rfind(|tracked| tracked.verified().is_some())?;
+    Some(last.id())
 }

@@ -282,7 +282,7 @@ fn allowed_progress_covers_a_fault_only_until_a_step_ends_it() {
         let progress = expect_progress(&mut plan);
         allow_contradiction(&mut plan, progress);
         assert_eq!(
-            find_declared_quorum(&plan, &["f"]),
+            find_declared_quorum(&Judge::new(&plan).view.run, &["f"]),
             is_covered.then_some(progress),
             "{action:?}"
         );

@@ -60,7 +60,7 @@ impl PowerMismatch {
 
 /// Returns the outage of an active rollout that exceeds its `max_unavailable` for [`MIN_OVERLAP`].
 pub(super) fn find_excess_outage(run: &Run, nodes: &Nodes, faults: &Faults) -> Option<ExcessOutage> {
-    for rollout in faults.iter().filter(|tracked| tracked.is_declared()) {
+    for rollout in faults.current().filter(|tracked| tracked.is_declared()) {
         let Some(limit) = rollout.fault().max_unavailable else {
             continue;
         };
@@ -109,7 +109,7 @@ fn list_outages(run: &Run, nodes: &Nodes, faults: &Faults, rollout: &FaultTrack)
 
 /// Whether a fault other than `rollout` may keep `node` from responding.
 fn has_other_fault(run: &Run, faults: &Faults, rollout: &FaultTrack, node: NodeId) -> bool {
-    faults.iter().any(|other| {
+    faults.current().any(|other| {
         // A node that has responded since a fault was reverted is no longer down because of that fault.
         let is_active = other.revert_verified().is_none() && other.may_be_in_effect(run.now());
         other.id() != rollout.id() && is_active && other.impact().explains_rpc_failure() && other.applies_to(node)

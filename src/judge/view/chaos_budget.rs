@@ -20,7 +20,9 @@ impl QuorumCalculator<'_> {
         let chaos = self.run.plan().chaos.as_ref()?;
         let tracked = self.faults.find(id)?;
         let targets: BTreeSet<NodeId> = to_node_ids(self.run.plan().affected_nodes(tracked.fault()));
-        let in_effect = self.faults.ids_where(|other| other.may_be_in_effect(self.run.now()));
+        let in_effect = self
+            .faults
+            .current_where(|other| other.may_be_in_effect(self.run.now()));
 
         let mut affected = targets.clone();
         for other in in_effect.iter().map(|fault| &self.faults[*fault]) {

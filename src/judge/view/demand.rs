@@ -67,11 +67,14 @@ impl View {
         // Without a lookup, an earlier block may already hold a pending transaction.
         let has_untracked_tx =
             !self.demand.pending_txs.is_empty() && plan.network.queries().is_some_and(|queries| !queries.can_find_tx());
-        let mut steps = plan.steps.iter().zip(self.steps.iter());
+        let mut steps = self.steps.current();
         self.run.settling().is_some()
             || has_untracked_tx
-            || self.faults.iter().any(|fault| fault.may_be_in_effect(self.run.now()))
-            || steps.any(|(step, track)| self.step_needs_blocks(step, track))
+            || self
+                .faults
+                .current()
+                .any(|fault| fault.may_be_in_effect(self.run.now()))
+            || steps.any(|step| self.step_needs_blocks(&plan.steps[step], &self.steps[step]))
     }
 
     /// Returns whether a step is running, and may need blocks that it does not cause itself.

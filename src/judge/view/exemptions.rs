@@ -4,7 +4,7 @@
 
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::RpcFailure;
-use trialnet_model::{Action, Capability, Invariant, Ms, Network, Step};
+use trialnet_model::{Action, Capability, Invariant, Ms, Step};
 
 use crate::view::faults::track::FaultTrack;
 use crate::view::faults::{FaultId, Faults};
@@ -263,13 +263,12 @@ impl Exemptions<'_> {
 
     /// Returns the fault that may have split a network whose nodes can diverge. Each side then has its own pace.
     pub(crate) fn of_separation(&self) -> Option<Exemption> {
-        let network = &self.run.plan().network;
-        if !network.consensus.can_diverge() {
+        if !self.run.plan().network.consensus.can_diverge() {
             return None;
         }
         // Without a full mesh, a node that is down may be the only link between the others.
         self.find(|tracked| {
-            self.may_cause_branches(tracked) && (tracked.impact().cuts_links() || !is_full_mesh(network))
+            self.may_cause_branches(tracked) && (tracked.impact().cuts_links() || !self.run.is_full_mesh())
         })
     }
 
@@ -295,13 +294,13 @@ impl Exemptions<'_> {
     /// Returns the fault or step that has run the key of `node` twice, or has tampered with the node's signing state.
     /// Evidence can be committed long after it.
     pub(crate) fn of_double_sign(&self, node: NodeId) -> Option<Exemption> {
-        let by_fault = self.find(|tracked| {
+        let by_fault = self.faults.iter().rfind(|tracked| {
             let resets_signing_state = tracked.fault().wipe && tracked.fault().keep.is_empty();
             let is_unsafe = tracked.impact().duplicates_key() || resets_signing_state;
             is_unsafe && tracked.planned().is_some() && tracked.targets().contains(&node)
         });
-        if by_fault.is_some() {
-            return by_fault;
+        if let Some(tracked) = by_fault {
+            return Some(Exemption::Fault(tracked.id()));
         }
         let mut steps = self.run.plan().steps.iter();
         steps
@@ -318,9 +317,9 @@ impl Exemptions<'_> {
         self.steps[step.index].began().is_some() && nodes.contains(self.nodes[node].name())
     }
 
-    /// Returns the last fault of the plan that `accepts`.
+    /// Returns the last current fault that `accepts`.
     fn find(&self, accepts: impl Fn(&FaultTrack) -> bool) -> Option<Exemption> {
-        let found = self.faults.iter().rfind(|tracked| accepts(tracked))?;
+        let found = self.faults.current().rfind(|tracked| accepts(tracked))?;
         Some(Exemption::Fault(found.id()))
     }
 
@@ -338,16 +337,4 @@ impl Exemptions<'_> {
     fn in_effect(&self) -> impl DoubleEndedIterator<Item = &FaultTrack> {
         self.quorum.liveness().set.iter().map(|fault| &self.faults[*fault])
     }
-}
-
-/// Whether every node is a peer of every other node.
-fn is_full_mesh(network: &Network) -> bool {
-    for a in 0..network.nodes.len() {
-        for b in 0..a {
-            if !network.links.contains(&(a, b)) && !network.links.contains(&(b, a)) {
-                return false;
-            }
-        }
-    }
-    true
 }

@@ -145,7 +145,7 @@ impl FaultScopes {
 
         let mut overlapping = Vec::new();
         let mut ids = Vec::new();
-        for tracked in faults.iter() {
+        for tracked in faults.current_or_repeated() {
             let id = &tracked.fault().id;
             // Chaos faults and upgrade batches overlap a step by chance. A repetition counts for its first injection.
             let is_own_step = tracked.step().is_some() && tracked.repeat_of().is_none() && !tracked.impact().upgrades();
@@ -186,13 +186,11 @@ impl FaultScopes {
 
     /// Updates the number of blocks committed during the faults of each pending expectation.
     pub(super) fn count_blocks(&mut self, run: &Run, chain: &Chain, faults: &Faults, steps: &Steps) {
-        for (step, overlap) in &mut self.overlaps {
-            if steps[*step].is_running() {
+        for step in steps.running() {
+            if let Some(overlap) = self.overlaps.get_mut(&step) {
                 overlap.count_blocks(run, chain, faults);
             }
-        }
-        for (step, scope) in &mut self.by_step {
-            if steps[*step].is_running() {
+            if let Some(scope) = self.by_step.get_mut(&step) {
                 scope.count_blocks(run, chain, faults);
             }
         }

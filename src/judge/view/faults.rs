@@ -3,6 +3,7 @@
 pub(crate) mod track;
 mod updates;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Index;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
@@ -21,9 +22,23 @@ use crate::view::run::Run;
 pub(crate) struct FaultId(usize);
 
 /// Every fault of the plan. Only its `updates` change a [`FaultTrack`].
+///
+/// A long run has many faults, of which few matter at a time. Code that runs for each record reads [`Self::current`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Faults {
     tracks: Vec<FaultTrack>,
+    /// The faults that each ID [matches](FaultTrack::matches_id).
+    by_id: BTreeMap<String, Vec<FaultId>>,
+    /// The faults of each step.
+    by_step: BTreeMap<usize, Vec<FaultId>>,
+    /// The faults that are [current](FaultTrack::is_current).
+    current: BTreeSet<FaultId>,
+    /// The first injections of the faults that repeat.
+    repeated: BTreeSet<FaultId>,
+    /// The faults that have had no effect, or that could not be reverted.
+    invalid: BTreeSet<FaultId>,
+    /// The IDs whose recovery timeout an `expect.recovery` has set.
+    with_recovery_step: BTreeSet<String>,
 }
 
 impl Index<FaultId> for Faults {
@@ -39,28 +54,50 @@ impl Faults {
         self.tracks.iter()
     }
 
+    /// Returns the faults that have begun, and whose targets have not recovered.
+    pub(crate) fn current(&self) -> impl DoubleEndedIterator<Item = &FaultTrack> {
+        self.current.iter().map(|fault| &self[*fault])
+    }
+
+    /// Returns the current faults, and the first injections of those that repeat.
+    pub(super) fn current_or_repeated(&self) -> impl Iterator<Item = &FaultTrack> {
+        self.current.union(&self.repeated).map(|fault| &self[*fault])
+    }
+
+    /// Returns the faults that have had no effect, or that could not be reverted.
+    pub(crate) fn invalid(&self) -> impl Iterator<Item = FaultId> {
+        self.invalid.iter().copied()
+    }
+
+    /// Returns the fault of the step with this index and its repetitions, or the step's upgrade batches.
+    pub(crate) fn of_step(&self, step: usize) -> impl Iterator<Item = &FaultTrack> {
+        self.by_step.get(&step).into_iter().flatten().map(|fault| &self[*fault])
+    }
+
     /// Returns the fault that the plan and the records call `id`.
     pub(crate) fn find(&self, id: &str) -> Option<&FaultTrack> {
-        self.tracks.iter().find(|tracked| tracked.fault.id == id)
+        self.repetitions(id).find(|tracked| tracked.fault.id == id)
     }
 
     pub(crate) fn id_of(&self, id: &str) -> Option<FaultId> {
         self.find(id).map(FaultTrack::id)
     }
 
-    pub(crate) fn ids_where(&self, filter: impl Fn(&FaultTrack) -> bool) -> Vec<FaultId> {
-        let selected = self.tracks.iter().filter(|tracked| filter(tracked));
+    /// Returns those of the [current](Self::current) faults that `filter` accepts.
+    pub(crate) fn current_where(&self, filter: impl Fn(&FaultTrack) -> bool) -> Vec<FaultId> {
+        let selected = self.current().filter(|tracked| filter(tracked));
         selected.map(FaultTrack::id).collect()
     }
 
     /// Returns every injection of the fault `id`: the first one and all repetitions.
-    pub(crate) fn repetitions(&self, id: &str) -> impl Iterator<Item = &FaultTrack> {
-        self.tracks.iter().filter(move |tracked| tracked.matches_id(id))
+    pub(crate) fn repetitions(&self, id: &str) -> impl DoubleEndedIterator<Item = &FaultTrack> {
+        self.by_id.get(id).into_iter().flatten().map(|fault| &self[*fault])
     }
 
     /// Returns every injection of the fault `id`, including repetitions, unless it was skipped.
     pub(crate) fn series(&self, id: &str) -> Vec<FaultId> {
-        self.ids_where(|tracked| tracked.matches_id(id) && tracked.skipped.is_none())
+        let injections = self.repetitions(id).filter(|tracked| tracked.skipped.is_none());
+        injections.map(FaultTrack::id).collect()
     }
 
     /// Returns the step's upgrade batches that contain `node`, or its rollback batches if `rollback` is set. The judge
@@ -82,7 +119,8 @@ impl Faults {
 
     /// Returns the currently active injection of the fault `id`, which may be a repetition; `None` if none is active.
     pub(super) fn active_repetition(&self, run: &Run, id: &str) -> Option<&FaultTrack> {
-        self.repetitions(id).find(|tracked| tracked.is_active(run.now()))
+        self.current()
+            .find(|tracked| tracked.matches_id(id) && tracked.is_active(run.now()))
     }
 
     /// Whether the fault `id` has ended. For an expectation that `accumulates`, a repeated fault has not ended while
@@ -96,19 +134,19 @@ impl Faults {
 
     /// Returns the IDs of the active faults.
     pub(crate) fn active_ids(&self) -> Vec<String> {
-        let active = self.tracks.iter().filter(|tracked| tracked.is_declared());
+        let active = self.current().filter(|tracked| tracked.is_declared());
         active.map(|tracked| tracked.fault.id.clone()).collect()
     }
 
     /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.
     pub(crate) fn is_over(&self, id: &str) -> bool {
-        let mut tracks = self.tracks.iter().filter(|tracked| tracked.fault.id == id);
+        let mut tracks = self.repetitions(id).filter(|tracked| tracked.fault.id == id);
         tracks.all(|tracked| tracked.revert_verified.is_some() || tracked.has_failed() || tracked.skipped.is_some())
     }
 
     /// Whether no chaos fault is active.
     pub(crate) fn is_chaos_idle(&self) -> bool {
-        let mut scheduled = self.tracks.iter().filter(|tracked| tracked.step.is_none());
+        let mut scheduled = self.current().filter(|tracked| tracked.step.is_none());
         !scheduled.any(|tracked| tracked.is_declared() && !tracked.has_failed())
     }
 
@@ -139,7 +177,7 @@ impl Faults {
     }
 
     pub(super) fn max_link_delay(&self, run: &Run) -> Ms {
-        let in_effect = self.tracks.iter().filter(|tracked| tracked.may_be_in_effect(run.now()));
+        let in_effect = self.current().filter(|tracked| tracked.may_be_in_effect(run.now()));
         run.plan().network.max_latency() + in_effect.map(|tracked| tracked.impact.max_delay()).fold(Ms(0), Ms::max)
     }
 
@@ -160,7 +198,7 @@ impl Faults {
         if !on_quorum_side && quorum.liveness().disconnected.contains(&node) {
             return true;
         }
-        self.tracks.iter().any(|tracked| {
+        self.current().any(|tracked| {
             let spares_node = tracked.impact.partitions() && on_quorum_side;
             counts(tracked) && tracked.is_declared() && tracked.applies_to(node) && !spares_node
         })
@@ -168,14 +206,13 @@ impl Faults {
 
     /// Whether an active fault deletes the data of `node`.
     pub(super) fn wipes(&self, node: NodeId) -> bool {
-        let mut tracks = self.tracks.iter();
+        let mut tracks = self.current();
         tracks.any(|tracked| tracked.fault.wipe && tracked.is_declared() && tracked.applies_to(node))
     }
 
     /// Whether a fault other than an upgrade keeps `node` stopped or paused.
     pub(super) fn is_held_down(&self, node: NodeId) -> bool {
-        self.tracks
-            .iter()
+        self.current()
             .any(|tracked| !tracked.impact.upgrades() && tracked.holds_down(node))
     }
 
@@ -190,7 +227,7 @@ impl Faults {
     /// Whether no fault keeps any of `names` stopped or paused. Failed faults and failed upgrade batches are ignored.
     pub(crate) fn are_free(&self, nodes: &Nodes, names: &[NodeName]) -> bool {
         let ids = nodes.ids_of(names);
-        for tracked in &self.tracks {
+        for tracked in self.current() {
             // A batch whose nodes have halted by themselves holds them only once its step stops them.
             let awaits_step = tracked.halted_early && tracked.injected.is_none();
             if tracked.has_failed() || awaits_step {
@@ -208,7 +245,7 @@ impl Faults {
         if !nodes[node].started() {
             return Some("no step has started it".to_owned());
         }
-        let tracked = self.tracks.iter().find(|tracked| {
+        let tracked = self.current().find(|tracked| {
             let is_down = tracked.impact.explains_rpc_failure() || nodes[node].process().has_exited();
             tracked.outlasts_run() && tracked.applies_to(node) && is_down
         })?;
@@ -218,8 +255,7 @@ impl Faults {
     /// Returns the lowest height to which a fault may reset `node`: 0 if the fault deletes the node's data, or the
     /// height before the fault if the fault blocks disk writes. `None` if no fault may lower the node's height.
     pub(super) fn regression_floor(&self, run: &Run, node: NodeId) -> Option<u64> {
-        self.tracks
-            .iter()
+        self.current()
             .filter_map(|tracked| tracked.regression_floor(node, run.now()))
             .min()
     }
@@ -246,13 +282,10 @@ impl Faults {
     pub(crate) fn explains_step_failure(&self, run: &Run, nodes: &Nodes, code: FindingCode, step: usize) -> bool {
         let action = &run.plan().steps[step].action;
         match code {
-            FindingCode::Infra(InfraCode::FaultFailed) => {
-                let mut injected = self.tracks.iter().filter(|tracked| tracked.step == Some(step));
-                injected.any(|tracked| {
-                    let has_infra_error = tracked.targets.iter().any(|node| nodes[*node].has_infra_error());
-                    tracked.no_effect.is_some() || tracked.failed.is_some() || has_infra_error
-                })
-            }
+            FindingCode::Infra(InfraCode::FaultFailed) => self.of_step(step).any(|tracked| {
+                let has_infra_error = tracked.targets.iter().any(|node| nodes[*node].has_infra_error());
+                tracked.no_effect.is_some() || tracked.failed.is_some() || has_infra_error
+            }),
             FindingCode::Infra(InfraCode::RevertFailed) if matches!(action, Action::Heal { .. }) => {
                 let mut healed = self
                     .tracks

@@ -126,7 +126,7 @@ impl View {
     /// Whether every chaos fault so far has ended, and its targets have caught up or run out of time to do so.
     #[must_use]
     pub fn has_chaos_settled(&self) -> bool {
-        let mut tracks = self.faults.iter();
+        let mut tracks = self.faults.current();
         !tracks.any(|tracked| tracked.step().is_none() && tracked.may_be_in_effect(self.run.now()))
     }
 

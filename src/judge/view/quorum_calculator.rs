@@ -28,8 +28,8 @@ impl QuorumCalculator<'_> {
     /// Returns the quorum that follows `previous`. `disconnected` are the nodes that cannot follow the chain.
     pub(super) fn compute_quorum(&self, previous: &Quorum, disconnected: BTreeSet<NodeId>) -> Quorum {
         let now = self.run.now();
-        let possible = self.faults.ids_where(|tracked| tracked.may_be_in_effect(now));
-        let certain = self.faults.ids_where(|tracked| tracked.is_certain(now));
+        let possible = self.faults.current_where(|tracked| tracked.may_be_in_effect(now));
+        let certain = self.faults.current_where(|tracked| tracked.is_certain(now));
         Quorum::new(
             self.liveness_view(previous.liveness(), possible, disconnected),
             // Nodes that are still catching up may already vote.
@@ -100,7 +100,7 @@ impl QuorumCalculator<'_> {
     /// not started. Its grace period starts again only if an input has changed.
     fn safety_view(&self, previous: &SafetyView, set: Vec<FaultId>, absent: &[NodeId]) -> SafetyView {
         let ids: Vec<&str> = set.iter().map(|fault| self.faults[*fault].first_id()).collect();
-        let overruled_by = find_declared_quorum(self.run.plan(), &ids);
+        let overruled_by = find_declared_quorum(self.run, &ids);
         if set == previous.set
             && absent == previous.absent
             && self.chain.net().powers == previous.powers
@@ -171,7 +171,7 @@ impl QuorumCalculator<'_> {
             return false;
         }
         // A restart or a revert that is in progress ends only when this node responds, so it cannot be the cause.
-        let remaining = self.faults.ids_where(|tracked| {
+        let remaining = self.faults.current_where(|tracked| {
             let is_restart = tracked.impact().terminates_processes() && !tracked.impact().stops_running();
             tracked.is_declared() && !is_restart && tracked.ending().or(tracked.reverted()).is_none()
         });
@@ -181,7 +181,7 @@ impl QuorumCalculator<'_> {
 
     /// Returns the index of a step that declares the quorum lost under the faults in `set` and the current validators.
     fn find_declared_halt(&self, set: &[FaultId]) -> Option<usize> {
-        find_declared_halt(self.run.plan(), |id| {
+        find_declared_halt(self.run, |id| {
             if self.faults.id_of(id).is_some() {
                 return set.iter().any(|fault| self.faults[*fault].matches_id(id));
             }

@@ -136,7 +136,8 @@ impl View {
             }
             Record::StepSent(_) => {
                 self.steps.push();
-                self.faults.add_planned(&self.run);
+                let plan = self.run.plan();
+                self.faults.add_step(plan, &plan.steps[plan.steps.len() - 1]);
             }
             Record::Step { step, state } => self.on_step_state(*step, state),
             Record::Fault {

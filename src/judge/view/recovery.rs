@@ -58,7 +58,7 @@ impl RecoveryStatus<'_> {
         if is_disconnected && !is_awaited_seed {
             return false;
         }
-        let mut others = self.faults.iter().filter(|other| other.id() != tracked.id());
+        let mut others = self.faults.current().filter(|other| other.id() != tracked.id());
         !others.any(|other| other.is_declared() && other.applies_to(node) && self.prevents_recovery(other, tracked))
     }
 
@@ -123,7 +123,7 @@ impl RecoveryStatus<'_> {
 
     /// Whether a fault other than an upgrade is active on `node`.
     fn is_under_fault(&self, node: NodeId) -> bool {
-        let mut faults = self.faults.iter();
+        let mut faults = self.faults.current();
         faults.any(|tracked| tracked.is_declared() && !tracked.impact().upgrades() && tracked.applies_to(node))
     }
 
@@ -141,7 +141,7 @@ impl RecoveryStatus<'_> {
 
     /// If `node` has caught up after a fault but has not signed since, returns the height above which it must sign.
     pub(crate) fn awaited_signature(&self, node: NodeId) -> Option<u64> {
-        for tracked in self.faults.iter() {
+        for tracked in self.faults.current() {
             if let Some(catch_up) = tracked.awaited_catch_up()
                 && catch_up.has_caught_up(node)
                 && self.lacks_signature(node, catch_up.mark())

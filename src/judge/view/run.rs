@@ -1,16 +1,22 @@
 //! The plan, the time and the phases of the run.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use trialnet_model::codes::InfraCode;
 use trialnet_model::record::{Phase, Record};
-use trialnet_model::{Action, Capability, Expect, Invariant, Ms, Plan};
+use trialnet_model::{Action, Capability, Expect, Invariant, Ms, Network, Plan, Step};
 
 /// The plan, when each phase of the run began, and the conditions that affect the whole run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Run {
     /// The judge's only copy of the plan.
     plan: Arc<Plan>,
+    /// The index of each `load` step, by ID.
+    load_steps: BTreeMap<String, usize>,
+    /// The indices of the steps that have an `allow` key.
+    allowing_steps: Vec<usize>,
+    is_full_mesh: bool,
     /// The time of the latest record.
     now: Ms,
     begun: Option<Ms>,
@@ -34,10 +40,34 @@ pub(crate) struct Run {
 
 impl Run {
     pub(super) fn new(plan: &Plan) -> Self {
-        Self {
+        let mut run = Self {
             plan: Arc::new(plan.clone()),
+            is_full_mesh: is_full_mesh(&plan.network),
             ..Self::default()
+        };
+        for step in &plan.steps {
+            run.index_step(step.index, step);
         }
+        run
+    }
+
+    fn index_step(&mut self, index: usize, step: &Step) {
+        if let Action::Load(load) = &step.action {
+            self.load_steps.entry(load.id.clone()).or_insert(index);
+        }
+        if !step.allow.is_empty() {
+            self.allowing_steps.push(index);
+        }
+    }
+
+    /// Returns the steps that have an `allow` key, in order.
+    pub(crate) fn allowing_steps(&self) -> impl Iterator<Item = &Step> {
+        self.allowing_steps.iter().map(|index| &self.plan.steps[*index])
+    }
+
+    /// Whether every node is a peer of every other node.
+    pub(super) const fn is_full_mesh(&self) -> bool {
+        self.is_full_mesh
     }
 
     pub(crate) const fn plan(&self) -> &Arc<Plan> {
@@ -116,7 +146,8 @@ impl Run {
             Record::Phase(Phase::TearingDown) => self.closed = self.closed.or(now),
             Record::End => self.ended = self.ended.or(now),
             Record::StepSent(sent) => {
-                Arc::make_mut(&mut self.plan).add_step(sent);
+                let index = Arc::make_mut(&mut self.plan).add_step(sent);
+                self.index_step(index, &sent.step);
             }
             Record::Interrupted { .. } if self.closed.is_none() => self.interrupted = true,
             Record::Stopped { network } if self.closed.is_none() => {
@@ -179,8 +210,7 @@ impl Run {
     }
 
     pub(super) fn load_step(&self, id: &str) -> Option<usize> {
-        let mut steps = self.plan.steps.iter();
-        steps.position(|step| matches!(&step.action, Action::Load(load) if load.id == id))
+        self.load_steps.get(id).copied()
     }
 
     pub(crate) fn upgrade_step(&self, id: &str) -> Option<usize> {
@@ -193,4 +223,9 @@ impl Run {
         let mut messages = self.plan.upgrades().flat_map(|(_, upgrade)| &upgrade.halt_messages);
         messages.any(|message| text.contains(&message.replace("{height}", &height.to_string())))
     }
+}
+
+fn is_full_mesh(network: &Network) -> bool {
+    let links: BTreeSet<_> = network.links.iter().map(|&(a, b)| (a.max(b), a.min(b))).collect();
+    (0..network.nodes.len()).all(|a| (0..a).all(|b| links.contains(&(a, b))))
 }

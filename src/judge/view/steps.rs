@@ -1,5 +1,6 @@
 //! Tracks the state of each step.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use trialnet_model::codes::FindingCode;
@@ -78,6 +79,10 @@ impl StepTrack {
 #[derive(Clone, Debug)]
 pub(crate) struct Steps {
     tracks: Vec<StepTrack>,
+    /// The indices of the steps that wait for their `when` condition, or are running.
+    current: BTreeSet<usize>,
+    /// The indices of the steps that have failed.
+    failed: BTreeSet<usize>,
 }
 
 impl Deref for Steps {
@@ -92,6 +97,8 @@ impl Steps {
     pub(super) fn new(plan: &Plan) -> Self {
         Self {
             tracks: vec![StepTrack::default(); plan.steps.len()],
+            current: BTreeSet::new(),
+            failed: BTreeSet::new(),
         }
     }
 
@@ -110,7 +117,13 @@ impl Steps {
                 track.ended = Some(run.now());
                 track.failure_code = Some(*code);
                 track.failed = Some(observed.clone());
+                self.failed.insert(step);
             }
+        }
+        if self.tracks[step].ended.is_some() {
+            self.current.remove(&step);
+        } else {
+            self.current.insert(step);
         }
     }
 
@@ -158,22 +171,28 @@ impl Steps {
         self.tracks[step].began.unwrap_or(run.now())
     }
 
+    /// Returns the indices of the steps that wait for their `when` condition, or are running.
+    pub(crate) fn current(&self) -> impl Iterator<Item = usize> {
+        self.current.iter().copied()
+    }
+
+    /// Returns the indices of the steps that have begun and not ended.
+    pub(crate) fn running(&self) -> impl Iterator<Item = usize> {
+        self.current().filter(|step| self.tracks[*step].is_running())
+    }
+
     /// Returns the actions of the steps that have begun and not ended.
     pub(crate) fn running_actions<'a>(&self, run: &'a Run) -> impl Iterator<Item = &'a Action> {
-        let steps = run.plan().steps.iter().zip(&self.tracks);
-        steps
-            .filter(|(_, track)| track.is_running())
-            .map(|(step, _)| &step.action)
+        self.running().map(|step| &run.plan().steps[step].action)
     }
 
     /// Returns a step that expects Kubernetes to refuse an eviction (`expect_blocked`), but may have evicted `node`
     /// after all. That is possible while the step runs, and after it has failed.
     pub(super) fn find_eviction(&self, run: &Run, nodes: &Nodes, node: NodeId) -> Option<usize> {
-        run.plan().steps.iter().position(|step| {
-            let track = &self.tracks[step.index];
-            let may_have_evicted = track.began.is_some() && (track.ended.is_none() || track.failed.is_some());
-            may_have_evicted
-                && matches!(&step.action, Action::Evict { nodes: evicted, .. } if evicted.contains(nodes[node].name()))
+        self.current.union(&self.failed).copied().find(|step| {
+            let action = &run.plan().steps[*step].action;
+            self.tracks[*step].began.is_some()
+                && matches!(action, Action::Evict { nodes: evicted, .. } if evicted.contains(nodes[node].name()))
         })
     }
 

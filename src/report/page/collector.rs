@@ -1,7 +1,7 @@
 //! Builds the HTML report's data from a run's records, one record at a time. The data is downsampled, and can be drawn
 //! at any time during or after the run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use trialnet_judge::Judge;
@@ -332,10 +332,11 @@ impl Collector {
     pub(crate) fn data(&self, logs: &LogIndex, log_bytes: u64, progress: RunProgress) -> PageData {
         let (plan, timeline, report) = (&self.state.plan, &self.timeline, self.report(progress));
         let (zero, width) = (self.ready().unwrap_or(0), self.bucket_width());
-        let has_started = |id: &str| report.faults.iter().any(|one| one.id == id && one.planned_ms.is_some());
+        let started = report.faults.iter().filter(|one| one.planned_ms.is_some());
+        let started: BTreeSet<&String> = started.map(|one| &one.id).collect();
         // The targets of a fault on the proposer are only in the report.
         let fault_descriptions = (plan.every_fault())
-            .filter(|fault| matches!(fault.targets, Targets::Nodes(_)) && has_started(&fault.id))
+            .filter(|fault| matches!(fault.targets, Targets::Nodes(_)) && started.contains(&fault.id))
             .map(|fault| (fault.id.clone(), describe::describe_fault(fault)));
         let restarts = plan.every_fault().filter(|fault| fault.impact().restarts());
         let origin = &self.state.origin;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trialnet_model::{Action, Condition, Fault, FaultDuration, Impact, Ms, Plan, Repeat, Targets, Window};
+use trialnet_model::{Action, Fault, FaultDuration, Impact, Ms, Plan, Targets};
 
 use crate::view::catch_up::CatchUp;
 use crate::view::faults::FaultId;
@@ -225,44 +225,8 @@ impl FaultTrack {
 }
 
 impl FaultTrack {
-    /// Creates a tracker for every fault in the plan: of steps, repetitions, upgrade batches and the chaos schedule.
-    /// [`Faults`](super::Faults) assigns their IDs.
-    pub(super) fn all(plan: &Plan) -> Vec<Self> {
-        let mut all = Vec::new();
-        for (step, fault) in plan.faults() {
-            all.push(Self::new(plan, Some(step.index), fault));
-        }
-        for Repeat { step, fault, .. } in &plan.repeats {
-            let Some((_, first)) = plan.faults().find(|(of, _)| of.index == *step) else {
-                continue;
-            };
-            all.push(Self {
-                repeat_of: Some(first.id.clone()),
-                // An `expect.recovery` names only the first injection.
-                recovery_timeout: recovery_timeout(plan, first),
-                ..Self::new(plan, Some(*step), fault)
-            });
-        }
-        for (step, upgrade) in plan.upgrades() {
-            for batch in &upgrade.batches {
-                all.push(Self::new(plan, Some(step.index), &batch.forward));
-                all.push(Self::new(plan, Some(step.index), &batch.rollback));
-            }
-        }
-        if let Some(chaos) = &plan.chaos {
-            for scheduled in &chaos.schedule {
-                all.push(Self {
-                    recovery_timeout: chaos.recovery,
-                    ..Self::new(plan, None, &scheduled.fault)
-                });
-            }
-        }
-        // Put each fault before its repetitions. The order matters only for reports.
-        all.sort_by_key(|tracked| tracked.step.unwrap_or(usize::MAX));
-        all
-    }
-
-    fn new(plan: &Plan, step: Option<usize>, fault: &Fault) -> Self {
+    /// Creates the tracker of a fault that has not begun. [`Faults`](super::Faults) assigns its ID.
+    pub(super) fn new(plan: &Plan, step: Option<usize>, fault: &Fault) -> Self {
         let targets: Vec<usize> = match &fault.targets {
             Targets::Nodes(names) => plan.target_indices(names),
             Targets::Leader { .. } => Vec::new(),
@@ -299,7 +263,7 @@ impl FaultTrack {
             manual_heal: None,
             gated: None,
             failed: None,
-            recovery_timeout: recovery_timeout(plan, fault),
+            recovery_timeout: plan.timeouts.settle,
             catch_up: None,
             recovered: None,
             skipped: None,
@@ -349,6 +313,12 @@ impl FaultTrack {
     /// Whether the fault's injection has begun and its revert is not verified yet. Such a fault is called *declared*.
     pub(crate) const fn is_declared(&self) -> bool {
         self.is_upgrading() || (self.planned.is_some() && self.revert_verified.is_none() && self.skipped.is_none())
+    }
+
+    /// Whether the fault has begun, and its targets have not recovered from it. Any other fault is not declared, in
+    /// effect, certain or active, and has no deadline.
+    pub(crate) const fn is_current(&self) -> bool {
+        self.is_declared() || (self.planned.is_some() && self.recovered.is_none())
     }
 
     /// Whether the fault may affect its targets: from the start of its injection until they have caught up after the
@@ -548,18 +518,4 @@ impl FaultTrack {
         }
         None
     }
-}
-
-/// Returns the timeout of the first `expect.recovery` of `fault`, or else `timeouts.settle`.
-fn recovery_timeout(plan: &Plan, fault: &Fault) -> Ms {
-    for step in &plan.steps {
-        if let Action::Expect(expect) = &step.action
-            && let Condition::Recovery { of } = &expect.condition
-            && let Window::Within(timeout) = expect.window
-            && *of == fault.id
-        {
-            return timeout;
-        }
-    }
-    plan.timeouts.settle
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::plan::topology::disconnected_nodes;
 use trialnet_model::record::{FaultState, Sample};
-use trialnet_model::{Ms, NodeName, Plan};
+use trialnet_model::{Action, Condition, Expect, Ms, NodeName, Plan, Step, Window};
 
 use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
@@ -16,25 +16,75 @@ use crate::view::run::Run;
 impl Faults {
     pub(in crate::view) fn new(plan: &Plan) -> Self {
         let mut faults = Self::default();
-        for planned in FaultTrack::all(plan) {
-            faults.push(planned);
+        for step in &plan.steps {
+            faults.add_step(plan, step);
+        }
+        if let Some(chaos) = &plan.chaos {
+            for scheduled in &chaos.schedule {
+                let mut tracked = FaultTrack::new(plan, None, &scheduled.fault);
+                tracked.recovery_timeout = chaos.recovery;
+                faults.push(tracked);
+            }
         }
         faults
     }
 
-    fn push(&mut self, mut tracked: FaultTrack) {
-        tracked.id = FaultId(self.tracks.len());
-        self.tracks.push(tracked);
+    /// Starts tracking the faults of the next step of `plan`: its own and their repetitions, or its upgrade batches.
+    pub(in crate::view) fn add_step(&mut self, plan: &Plan, step: &Step) {
+        let index = Some(step.index);
+        match &step.action {
+            Action::Fault(fault) => {
+                let first = self.push(FaultTrack::new(plan, index, fault));
+                for repeat in plan.repeats_of(step.index) {
+                    self.repeated.insert(first);
+                    let mut tracked = FaultTrack::new(plan, index, &repeat.fault);
+                    tracked.repeat_of = Some(fault.id.clone());
+                    self.push(tracked);
+                }
+            }
+            Action::Upgrade(upgrade) => {
+                for batch in &upgrade.batches {
+                    self.push(FaultTrack::new(plan, index, &batch.forward));
+                    self.push(FaultTrack::new(plan, index, &batch.rollback));
+                }
+            }
+            // The first such step sets the timeout, for all repetitions.
+            Action::Expect(Expect {
+                condition: Condition::Recovery { of },
+                window: Window::Within(timeout),
+                ..
+            }) if self.with_recovery_step.insert(of.clone()) => {
+                for fault in self.by_id.get(of).into_iter().flatten() {
+                    self.tracks[fault.0].recovery_timeout = *timeout;
+                }
+            }
+            _ => {}
+        }
     }
 
-    /// Starts tracking the faults that have been added to the plan.
-    pub(in crate::view) fn add_planned(&mut self, run: &Run) {
-        for planned in FaultTrack::all(run.plan()) {
-            match self.id_of(&planned.fault.id) {
-                // The new step may be the `expect.recovery` of an earlier fault.
-                Some(fault) => self.tracks[fault.0].recovery_timeout = planned.recovery_timeout,
-                None => self.push(planned),
-            }
+    fn push(&mut self, mut tracked: FaultTrack) -> FaultId {
+        let fault = FaultId(self.tracks.len());
+        tracked.id = fault;
+        for id in std::iter::once(&tracked.fault.id).chain(&tracked.repeat_of) {
+            self.by_id.entry(id.clone()).or_default().push(fault);
+        }
+        if let Some(step) = tracked.step {
+            self.by_step.entry(step).or_default().push(fault);
+        }
+        self.tracks.push(tracked);
+        fault
+    }
+
+    /// Brings the sets of current and invalid faults up to date after a change to the state of `fault`.
+    fn reindex(&mut self, fault: FaultId) {
+        let tracked = &self.tracks[fault.0];
+        if tracked.is_current() {
+            self.current.insert(fault);
+        } else {
+            self.current.remove(&fault);
+        }
+        if tracked.no_effect.is_some() || tracked.revert_failed.is_some() {
+            self.invalid.insert(fault);
         }
     }
 
@@ -112,6 +162,7 @@ impl Faults {
             }
             FaultState::Skipped => tracked.skipped = Some(detail.to_owned()),
         }
+        self.reindex(fault);
     }
 
     /// Records that no probe has confirmed a revert. If a target was started and does not come up, the revert has
@@ -129,7 +180,8 @@ impl Faults {
     /// Records that a `start` step, begun at `began`, has restarted `names`. Earlier faults no longer apply to them.
     pub(in crate::view) fn release_nodes(&mut self, run: &Run, nodes: &Nodes, names: &[NodeName], began: Ms) {
         let indices = nodes.ids_of(names);
-        for tracked in &mut self.tracks {
+        for fault in &self.current {
+            let tracked = &mut self.tracks[fault.0];
             let before = tracked.is_declared() && tracked.planned.is_some_and(|planned| planned <= began);
             if before && run.plan().is_ended_by_start(&tracked.fault) {
                 let restarted = tracked.targets.iter().filter(|node| indices.contains(node));
@@ -140,7 +192,8 @@ impl Faults {
 
     /// Records that a node's process has started. This ends each fault that waits for Kubernetes to restart the node.
     pub(in crate::view) fn record_restart(&mut self, run: &Run, node: NodeId) {
-        for tracked in &mut self.tracks {
+        for fault in &self.current {
+            let tracked = &mut self.tracks[fault.0];
             if tracked.is_declared() && tracked.targets.contains(&node) {
                 tracked.restarted.entry(node).or_insert(run.now());
             }
@@ -150,7 +203,8 @@ impl Faults {
     /// Records that the revert begins now, for each active fault that `selects` accepts.
     pub(in crate::view) fn mark_ending(&mut self, run: &Run, selects: impl Fn(&FaultTrack) -> bool) {
         let now = run.now();
-        for tracked in &mut self.tracks {
+        for fault in &self.current {
+            let tracked = &mut self.tracks[fault.0];
             if tracked.is_declared() && selects(tracked) {
                 tracked.ending = tracked.ending.or(Some(now));
             }
@@ -159,9 +213,12 @@ impl Faults {
 
     /// Marks the upgrade batches with these fault IDs as begun, because their nodes have halted at the upgrade height.
     pub(in crate::view) fn mark_started(&mut self, run: &Run, ids: &[String]) {
-        for tracked in self.tracks.iter_mut().filter(|tracked| ids.contains(&tracked.fault.id)) {
+        for id in ids {
+            let Some(fault) = self.id_of(id) else { continue };
+            let tracked = &mut self.tracks[fault.0];
             tracked.halted_early |= tracked.planned.is_none();
             tracked.planned = tracked.planned.or(Some(run.now()));
+            self.reindex(fault);
         }
     }
 
@@ -174,7 +231,8 @@ impl Faults {
 
     /// Records the height of `node` in the baseline of each fault that is certainly active.
     pub(in crate::view) fn observe_halts(&mut self, run: &Run, node: NodeId, sample: &Sample, slack: u64) {
-        for tracked in &mut self.tracks {
+        for fault in &self.current {
+            let tracked = &mut self.tracks[fault.0];
             if tracked.certain_until().is_none_or(|until| run.now() < until)
                 && let Some(baseline) = &mut tracked.halt_baseline
             {
@@ -186,7 +244,11 @@ impl Faults {
     /// Updates the number of blocks committed during each active fault.
     pub(in crate::view) fn count_blocks(&mut self, run: &Run, chain: &Chain, sample: &Sample) {
         let now = run.now();
-        for tracked in self.tracks.iter_mut().filter(|tracked| tracked.is_active(now)) {
+        for fault in &self.current {
+            let tracked = &mut self.tracks[fault.0];
+            if !tracked.is_active(now) {
+                continue;
+            }
             let Some(commits) = &mut tracked.commits else {
                 continue;
             };
@@ -204,7 +266,8 @@ impl Faults {
     pub(in crate::view) fn mark_gated(&mut self, run: &Run, batch: FaultId) {
         let now = Some(run.now());
         let targets = self[batch].targets.clone();
-        for tracked in &mut self.tracks {
+        for fault in (0..self.tracks.len()).map(FaultId) {
+            let tracked = &mut self.tracks[fault.0];
             let is_repaired = tracked.failed.is_some() && tracked.targets.iter().all(|node| targets.contains(node));
             if tracked.id == batch || is_repaired {
                 tracked.gated = tracked.gated.or(now);
@@ -212,6 +275,7 @@ impl Faults {
                 tracked.reverted = tracked.reverted.or(now);
                 tracked.revert_verified = tracked.revert_verified.or(now);
                 tracked.recovered = tracked.recovered.or(now);
+                self.reindex(fault);
             }
         }
     }
@@ -227,6 +291,7 @@ impl Faults {
 
     pub(in crate::view) fn mark_recovered(&mut self, fault: FaultId, at: Ms) {
         self.tracks[fault.0].recovered = Some(at);
+        self.reindex(fault);
     }
 
     /// Stops assuming that the rollout of this step keeps to its `max_unavailable`.
@@ -240,7 +305,7 @@ impl Faults {
     /// to the [dependents](FaultTrack::dependents) of the faults without which it would be connected.
     pub(in crate::view) fn track_disconnected(&mut self, run: &Run, nodes: &Nodes, chain: &Chain) -> BTreeSet<NodeId> {
         let seeds: BTreeSet<NodeId> = to_node_ids(run.plan().network.discovery.seed_nodes());
-        let active = self.ids_where(|tracked| {
+        let active = self.current_where(|tracked| {
             tracked.is_declared() && tracked.revert_verified.is_none() && tracked.dropped.is_none()
         });
         let disconnected = self.disconnected_by(run, nodes, chain, &active);

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use crate::view::faults::FaultId;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::{NodeId, NodeTrack};
 use crate::view::quorum_calculator::QuorumCalculator;
@@ -14,7 +15,8 @@ use crate::view::run::Run;
 #[derive(Clone, Debug, Default)]
 pub(in crate::view) struct QuorumInputs {
     nodes: Vec<NodeInput>,
-    faults: Vec<Option<FaultInput>>,
+    /// The current faults. No others affect the quorum.
+    faults: Vec<FaultInput>,
     powers: Vec<u64>,
     /// A step that is sent during the run may overrule the calculation.
     step_count: usize,
@@ -32,6 +34,7 @@ struct NodeInput {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct FaultInput {
+    id: FaultId,
     may_be_in_effect: bool,
     is_certain: bool,
     is_declared: bool,
@@ -54,10 +57,9 @@ impl NodeInput {
 }
 
 impl FaultInput {
-    /// Returns `None` if the fault has not begun.
-    fn of(run: &Run, tracked: &FaultTrack) -> Option<Self> {
-        tracked.planned()?;
-        Some(Self {
+    fn of(run: &Run, tracked: &FaultTrack) -> Self {
+        Self {
+            id: tracked.id(),
             may_be_in_effect: tracked.may_be_in_effect(run.now()),
             is_certain: tracked.is_certain(run.now()),
             is_declared: tracked.is_declared(),
@@ -66,7 +68,7 @@ impl FaultInput {
             targets: Arc::clone(tracked.targets()),
             released_count: tracked.released().len(),
             max_unavailable: tracked.fault().max_unavailable,
-        })
+        }
     }
 }
 
@@ -76,14 +78,12 @@ impl QuorumInputs {
         if self.nodes.is_empty() {
             self.nodes = state.nodes.iter().map(NodeInput::of).collect();
         }
-        self.faults.resize(state.faults.iter().len(), None);
         let mut has_changed = false;
         for &node in updated {
             has_changed |= replace(&mut self.nodes[node.index()], NodeInput::of(&state.nodes[node]));
         }
-        for (input, tracked) in self.faults.iter_mut().zip(state.faults.iter()) {
-            has_changed |= replace(input, FaultInput::of(state.run, tracked));
-        }
+        let faults = state.faults.current().map(|tracked| FaultInput::of(state.run, tracked));
+        has_changed |= replace(&mut self.faults, faults.collect());
         if self.powers != state.chain.net().powers {
             self.powers.clone_from(&state.chain.net().powers);
             has_changed = true;

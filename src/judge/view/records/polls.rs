@@ -79,7 +79,10 @@ impl View {
         };
         self.settle
             .count_poll(&self.run, node, sample.sent, |mark| progress.has_passed(mark));
-        for fault in self.faults.ids_where(|tracked| tracked.awaited_catch_up().is_some()) {
+        for fault in self
+            .faults
+            .current_where(|tracked| tracked.awaited_catch_up().is_some())
+        {
             let Some(catch_up) = self.faults[fault].catch_up() else {
                 continue;
             };

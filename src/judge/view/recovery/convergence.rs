@@ -12,7 +12,7 @@ impl RecoveryStatus<'_> {
         }
         if self
             .faults
-            .iter()
+            .current()
             .any(|tracked| tracked.is_declared() && tracked.impact().cuts_links())
         {
             return None;

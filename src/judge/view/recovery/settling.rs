@@ -16,7 +16,7 @@ impl RecoveryStatus<'_> {
     pub(crate) fn is_settled(&self) -> bool {
         let awaits_revert = self
             .faults
-            .iter()
+            .current()
             .any(|tracked| tracked.is_declared() && !tracked.outlasts_run());
         if awaits_revert {
             return false;
@@ -33,7 +33,7 @@ impl RecoveryStatus<'_> {
     pub(crate) fn settling(&self) -> Option<BTreeMap<NodeId, Settling>> {
         let catch_up = self.settle.catch_up()?;
         let goal = self.settle.goal()?;
-        let remaining = self.faults.ids_where(FaultTrack::outlasts_run);
+        let remaining = self.faults.current_where(FaultTrack::outlasts_run);
         let (required, without_quorum) = self.calculator.analyze_without(&remaining, &self.nodes.not_started());
         let mut states = BTreeMap::new();
         for node in self.nodes.chain_nodes().iter().map(NodeTrack::id) {
