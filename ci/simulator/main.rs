@@ -122,7 +122,7 @@ impl Nodes for Simulated {
     }
 
     fn log(&self, node: &str, _: &str) -> PathBuf {
-        self.logs.join(node)
+        self.logs.join(format!("{node}.log"))
     }
 
     fn renew_leases(&self) -> BoxFuture<'_, Result<(), InfraError>> {

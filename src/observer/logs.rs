@@ -29,6 +29,8 @@ use crate::clock::Clock;
 
 /// The interval at which the log files are checked for new content.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The same for 1,000 files or more.
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// How many snapshots of the log files' lengths may wait for the search task. While the queue is full, the timestamps
 /// of matching lines are less precise.
 const QUEUE: usize = 512;
@@ -171,11 +173,13 @@ async fn sample_lengths(
     mut requests: mpsc::UnboundedReceiver<Request>,
     samples: mpsc::Sender<Sample>,
 ) {
+    // Each sample costs one system call per file.
+    let interval = Duration::from_millis(paths.len() as u64).clamp(INTERVAL, MAX_INTERVAL);
     loop {
         let request = tokio::select! {
             biased;
             Some(request) = requests.recv() => Some(request),
-            () = tokio::time::sleep(INTERVAL) => None,
+            () = tokio::time::sleep(interval) => None,
         };
         let lengths = paths.iter().map(|path| file_length(path)).collect();
         let at = clock.now();

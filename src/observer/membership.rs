@@ -36,8 +36,8 @@ impl Membership {
         }
     }
 
-    /// Polls the node while it is reachable, starting after `offset`: once per second, or every `pause` if that is
-    /// longer and no expectation needs fresh values.
+    /// Polls the node while it is reachable, starting after `offset`: once per second, or after twice `pause` if that
+    /// is longer and no expectation needs fresh values.
     pub(crate) async fn run(
         mut self,
         mut view: watch::Receiver<NodeView>,
@@ -45,7 +45,7 @@ impl Membership {
         offset: Duration,
     ) -> Result<(), Closed> {
         let interval = match self.config.tested.is_empty() {
-            true => pause.max(HEARTBEAT.duration()),
+            true => (2 * pause).max(HEARTBEAT.duration()),
             false => HEARTBEAT.duration(),
         };
         let mut due = Instant::now() + offset;
