@@ -9,7 +9,7 @@ mod times;
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom};
+use std::io::{self, BufRead as _, BufReader, Read, Seek, SeekFrom};
 use std::ops::Range;
 
 use itertools::Itertools as _;
@@ -31,11 +31,15 @@ const MAX_REPORT_LINE: usize = 4000;
 /// By how many milliseconds a line's own timestamp may precede its arrival in the run directory. If it is further off,
 /// the node's clock is taken to be wrong.
 const MAX_DELIVERY_TIME: i64 = 3000;
+/// How many bytes are read at a time in the search for the last lines of a file. As many are read before those lines,
+/// because a line's time can depend on earlier ones.
+const TAIL_BLOCK: u64 = 8 << 10;
 
 /// One line of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
-    /// When the line was written, in Unix milliseconds. Without a usable timestamp, it is up to 100 ms late.
+    /// When the line was written, in Unix milliseconds. Without a usable timestamp, it is up to 100 ms late, or up
+    /// to a second in a network with more than 100 logs.
     pub at: i64,
     /// The position of the line's file in [`LogIndex::sources`].
     pub source: usize,
@@ -63,7 +67,17 @@ pub(crate) fn node_of(source: &str) -> &str {
 impl LogIndex {
     /// Returns the lines of the files whose position in [`Self::sources`] `is_selected`, in the order of time.
     pub fn lines<F: Fn(usize) -> bool>(&self, is_selected: F) -> impl Iterator<Item = Line> + use<'_, F> {
-        self.merge(self.chunks.iter().filter(move |chunk| is_selected(chunk.file)))
+        self.merge(self.chunks.iter().filter(move |chunk| is_selected(chunk.file)), None)
+    }
+
+    /// Returns the last `count` of the [`Self::lines`]. It reads only the ends of the files.
+    pub fn last_lines<F: Fn(usize) -> bool>(
+        &self,
+        is_selected: F,
+        count: usize,
+    ) -> impl Iterator<Item = Line> + use<F> {
+        let chunks = self.chunks.iter().filter(|chunk| is_selected(chunk.file));
+        self.merge(chunks, Some(count)).tail(count)
     }
 
     /// Reads about `max_bytes` of the logs, in and around the Unix times `focus`.
@@ -74,7 +88,7 @@ impl LogIndex {
         // A single chunk may exceed the limit many times over.
         let (mut lines, mut unread) = (Vec::new(), size(&self.chunks[selected.clone()]));
         let floor = unread.saturating_sub(max_bytes + max_bytes / 4);
-        for mut line in self.merge(self.chunks[selected].iter()) {
+        for mut line in self.merge(self.chunks[selected].iter(), None) {
             if unread < floor || lines.len() >= MAX_REPORT_LINES {
                 omitted.1 += unread;
                 break;
@@ -86,12 +100,13 @@ impl LogIndex {
         Excerpt { lines, omitted }
     }
 
-    fn merge<'a, C>(&'a self, chunks: C) -> impl Iterator<Item = Line> + use<'a, C>
+    /// Returns the lines of `chunks`. With `tail`, it may omit all but that many last lines of each file.
+    fn merge<'a, C>(&'a self, chunks: C, tail: Option<usize>) -> impl Iterator<Item = Line> + use<'a, C>
     where
         C: Iterator<Item = &'a Chunk>,
     {
         let by_file = chunks.into_group_map_by(|chunk| chunk.file).into_iter();
-        let files = by_file.filter_map(|(file, chunks)| FileLines::open(self, file, chunks.into()).ok());
+        let files = by_file.filter_map(|(file, chunks)| FileLines::open(self, file, chunks.into(), tail).ok());
         files.kmerge_by(|one, other| (one.at, &self.names[one.source]) < (other.at, &self.names[other.source]))
     }
 }
@@ -108,9 +123,26 @@ fn clean(mut text: String) -> String {
     }
 }
 
+/// Returns an offset that is less than [`TAIL_BLOCK`] bytes before the last `count` lines of the text up to `end`.
+fn find_last_lines(file: &mut (impl Read + Seek), end: u64, count: usize) -> io::Result<u64> {
+    let mut block = Vec::new();
+    let mut start = end;
+    let mut line_breaks = 0;
+    // One more line break than lines, because the last line may have one too.
+    while start > 0 && line_breaks <= count {
+        let length = start.min(TAIL_BLOCK);
+        start -= length;
+        file.seek(SeekFrom::Start(start))?;
+        block.clear();
+        file.take(length).read_to_end(&mut block)?;
+        line_breaks += block.split(|byte| *byte == b'\n').count() - 1;
+    }
+    Ok(start)
+}
+
 /// The lines of consecutive chunks of one file. A line belongs to the chunk in which it begins.
 struct FileLines<'a> {
-    reader: BufReader<std::io::Take<File>>,
+    reader: BufReader<io::Take<File>>,
     /// The position of the reader in the file.
     offset: u64,
     chunks: VecDeque<&'a Chunk>,
@@ -119,9 +151,16 @@ struct FileLines<'a> {
 }
 
 impl<'a> FileLines<'a> {
-    fn open(index: &LogIndex, file: usize, chunks: VecDeque<&'a Chunk>) -> std::io::Result<Self> {
-        let ((path, length), start) = (index.file(file), chunks.front().map_or(0, |first| first.bytes.start));
-        let (mut file, mut offset) = (File::open(path)?, start.saturating_sub(1));
+    fn open(index: &LogIndex, file: usize, chunks: VecDeque<&'a Chunk>, tail: Option<usize>) -> io::Result<Self> {
+        let (path, length) = index.file(file);
+        let mut file = File::open(path)?;
+        let mut start = chunks.front().map_or(0, |first| first.bytes.start);
+        if let Some(count) = tail {
+            // The file may have been cut since it was indexed.
+            let end = length.min(file.metadata()?.len());
+            start = start.max(find_last_lines(&mut file, end, count)?.saturating_sub(TAIL_BLOCK));
+        }
+        let mut offset = start.saturating_sub(1);
         file.seek(SeekFrom::Start(offset))?;
         let mut reader = BufReader::new(file.take(length - offset));
         if start > 0 {

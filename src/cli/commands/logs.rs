@@ -1,11 +1,12 @@
 //! `trialnet logs`: prints the logs of a run in progress or a finished one, merged by time.
 
+use std::collections::HashMap;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use itertools::Itertools;
+use itertools::{Either, Itertools};
 use trialnet_control::RunHandle;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::{env, list};
@@ -64,16 +65,17 @@ pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>
         _ => ui.out(&format!("{:width$} {line}", format!("{}:", log.name))),
     };
 
-    let find = |position| logs.iter().find(|log| log.position == position);
-    let of_network = |(network, index)| {
-        let lines = LogIndex::lines(index, move |file| find((network, file)).is_some());
-        lines.filter_map(move |line| Some((find((network, line.source))?, line)))
-    };
-    let lines = indexes
-        .iter()
-        .enumerate()
-        .map(of_network)
-        .kmerge_by(|(_, one), (_, other)| one.at < other.at);
+    let selected: HashMap<_, _> = logs.iter().map(|log| (log.position, log)).collect();
+    let selected = &selected;
+    let of_networks = indexes.iter().enumerate().map(|(network, index)| {
+        let is_selected = move |file| selected.contains_key(&(network, file));
+        let lines = match args.tail {
+            Some(count) => Either::Left(index.last_lines(is_selected, count)),
+            None => Either::Right(index.lines(is_selected)),
+        };
+        lines.map(move |line| (selected[&(network, line.source)], line))
+    });
+    let lines = of_networks.kmerge_by(|(_, one), (_, other)| one.at < other.at);
     match args.tail {
         Some(count) => lines.tail(count).for_each(|(log, line)| print(log, &line.text)),
         None => lines.for_each(|(log, line)| print(log, &line.text)),

@@ -31,6 +31,35 @@ fn lines_are_merged_by_their_timestamp_or_else_by_their_arrival() {
 }
 
 #[test]
+fn the_last_lines_are_those_of_the_whole_merge() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), "quiet.node", 0, "only line\n");
+    for second in 0..12 {
+        let trace = format!("  at {}\n", "frame ".repeat(100)).repeat(5);
+        let message = format!("E[16:55:{second:02}.010] failed\n{trace}");
+        write(dir.path(), "a.node", 1000 * second + 100, &message);
+        let message = format!("I[16:55:{second:02}.050] fine\n\n");
+        write(dir.path(), "b.node", 1000 * second + 100, &message);
+    }
+    write(dir.path(), "b.node", 20_000, &"unfinished ".repeat(2000));
+    let index = LogIndex::open(dir.path());
+    let all = index.lines(|_| true).collect_vec();
+    for count in (0..all.len() + 2).chain([usize::MAX]) {
+        let expected = &all[all.len().saturating_sub(count)..];
+        assert_eq!(index.last_lines(|_| true, count).collect_vec(), expected, "{count}");
+    }
+}
+
+#[test]
+fn only_the_end_of_a_long_log_is_read_for_its_last_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    write(dir.path(), "a.node", 0, &"sixteen bytes..\n".repeat(100_000));
+    let index = LogIndex::open(dir.path());
+    let read = index.merge(index.chunks.iter(), Some(10)).count();
+    assert_eq!(16 * read as u64, 2 * TAIL_BLOCK);
+}
+
+#[test]
 fn text_that_the_index_lacks_comes_last() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path(), "b.node", 100, "indexed\n");

@@ -4,7 +4,7 @@
 //! write none. This index gives every line a time on the clock of the run's records. Each of its rows is
 //! `Unix time in milliseconds <TAB> file name in logs/ <TAB> length in bytes`, in the order of time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,8 @@ use crate::millis::MAX_TIME;
 pub(super) const FILE: &str = "log-times.tsv";
 /// The interval at which the lengths of the log files are sampled.
 const INTERVAL: Duration = Duration::from_millis(100);
+/// The same for 1,000 files or more.
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes the index of a run directory from a thread. Dropping it takes a last sample.
 #[derive(Debug)]
@@ -34,12 +36,14 @@ impl TimesWriter {
     pub(crate) fn start(run_dir: &Path) -> io::Result<Self> {
         let (mut index, logs) = (fs_err::File::create(run_dir.join(FILE))?, run_dir.join(LOGS));
         let (stop, stopped) = mpsc::channel();
-        let mut lengths = BTreeMap::new();
+        let mut lengths = BTreeMap::<String, u64>::new();
         let thread = std::thread::Builder::new()
             .name("log-times".to_owned())
             .spawn(move || {
                 loop {
-                    let is_last = stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
+                    // Each sample costs one system call per file.
+                    let interval = Duration::from_millis(lengths.len() as u64).clamp(INTERVAL, MAX_INTERVAL);
+                    let is_last = stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout);
                     let has_grown =
                         |(name, length): &(String, u64)| lengths.insert(name.clone(), *length) < Some(*length);
                     let grown = list_lengths(&logs).filter(has_grown).collect_vec();
@@ -102,6 +106,8 @@ pub struct LogIndex {
     run_dir: PathBuf,
     /// The file names, in the order of their discovery.
     pub(super) names: Vec<String>,
+    /// The position of each of the `names`.
+    positions: HashMap<String, usize>,
     /// The end of the last chunk of each file.
     lengths: Vec<u64>,
     /// All chunks, in the order of time.
@@ -117,6 +123,7 @@ impl LogIndex {
         let mut index = Self {
             run_dir: run_dir.to_owned(),
             names: Vec::new(),
+            positions: HashMap::new(),
             lengths: Vec::new(),
             chunks: Vec::new(),
             offset: 0,
@@ -173,7 +180,8 @@ impl LogIndex {
     }
 
     fn add_row(&mut self, at: i64, name: &str, length: u64) {
-        let file = self.names.iter().position(|known| known == name).unwrap_or_else(|| {
+        let file = self.positions.get(name).copied().unwrap_or_else(|| {
+            self.positions.insert(name.to_owned(), self.names.len());
             self.names.push(name.to_owned());
             self.lengths.push(0);
             self.names.len() - 1
