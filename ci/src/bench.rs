@@ -8,13 +8,17 @@ use std::path::{Path, PathBuf, absolute};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use nix::time::{ClockId, clock_getcpuclockid};
+use nix::unistd::Pid;
 use serde_json::Value;
 
 use self::results::Results;
 use crate::command::{self, cargo, target_dir};
 
 mod against;
+mod cost;
 mod explore;
+mod growth;
 mod kubernetes;
 mod local;
 mod logs;
@@ -23,6 +27,7 @@ mod report;
 mod results;
 mod scale;
 mod suite;
+mod synthetic_run;
 
 /// The CometBFT binary that the benchmarks use.
 const COMETBFT: &str = "cometbft-0.38.17";
@@ -42,6 +47,9 @@ const DEFAULT: &[Benchmark] = &[
     ("cometbft-start", local::bench_cometbft_start),
     ("kubernetes", kubernetes::bench_cluster),
     ("render", scale::bench_render),
+    ("growth", |repeats, results| {
+        growth::bench_growth(repeats, results).map_err(|error| error.to_string())
+    }),
     ("observe", scale::bench_observer),
     ("load", scale::bench_load),
     ("proxies", local::bench_proxies),
@@ -53,7 +61,9 @@ const DEFAULT: &[Benchmark] = &[
 const OPTIONAL: &[Benchmark] = &[
     ("node-cost", local::bench_node_cost),
     ("logs", |_, results| logs::bench_throughput(results)),
-    ("records", |_, results| records::bench_one_hour(results)),
+    ("records", |_, results| {
+        records::bench_one_hour(results).map_err(|error| error.to_string())
+    }),
     ("explore", explore::bench_time_to_find),
     ("suite", suite::bench_against_e2e_runner),
     ("against-suite", against::bench_suite),
@@ -336,16 +346,11 @@ fn poll_until<T>(timeout: Duration, what: &str, mut poll: impl FnMut() -> Option
     }
 }
 
-/// Returns the CPU time that a process has used, in seconds.
+/// Returns the CPU time that a process has used, in seconds; 0 if it has ended.
 fn cpu_seconds(pid: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields: Vec<&str> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    // `utime` and `stime` of proc_pid_stat(5), in 1/100 s. The first two fields were removed above.
-    [14, 15]
-        .iter()
-        .filter_map(|number| fields.get(number - 3)?.parse::<f64>().ok())
-        .sum::<f64>()
-        / 100.0
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed()));
+    let time = clock.and_then(ClockId::now);
+    time.map_or(0.0, |time| Duration::from(time).as_secs_f64())
 }
 
 /// Returns a memory field of `/proc/<pid>/status` in KB; see proc_pid_status(5).

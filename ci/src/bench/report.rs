@@ -35,7 +35,9 @@ pub(super) fn bench_large_logs(repeats: usize, results: &mut Results) -> Result<
     let (child, records) = spawn_trialnet(&devnode_scenario(4, 0, "1s"), dir.path(), LOCAL)?;
     require_pass(child, &records)?;
     let run_dir = dir.path().join("run");
-    replace_logs(&run_dir).map_err(|error| error.to_string())?;
+    let index = fs::read_to_string(run_dir.join("log-times.tsv")).map_err(|error| error.to_string())?;
+    let start = index.split('\t').next().and_then(|time| time.parse().ok());
+    replace_logs(&run_dir, LINES, start.unwrap_or_default()).map_err(|error| error.to_string())?;
 
     let start = Instant::now();
     crate::command::run(trialnet().arg("report").arg(&run_dir))?;
@@ -77,7 +79,8 @@ pub(super) fn bench_large_logs(repeats: usize, results: &mut Results) -> Result<
 }
 
 /// Replaces the logs with lines like those of CometBFT, of which every second has a hash that no earlier block has.
-fn replace_logs(run_dir: &Path) -> std::io::Result<()> {
+/// The first has the Unix time `start`, in milliseconds.
+pub(super) fn replace_logs(run_dir: &Path, lines: u64, start: u64) -> std::io::Result<()> {
     const MESSAGES: [&str; 6] = [
         "Timed out",
         "received proposal",
@@ -86,14 +89,8 @@ fn replace_logs(run_dir: &Path) -> std::io::Result<()> {
         "executed block",
         "committed state",
     ];
-    let index = fs::read_to_string(run_dir.join("log-times.tsv"))?;
-    let start: u64 = index
-        .split('\t')
-        .next()
-        .and_then(|time| time.parse().ok())
-        .unwrap_or_default();
     let (mut logs, mut index) = (vec![String::new(); NODES as usize], String::new());
-    for line in 0..LINES {
+    for line in 0..lines {
         let (node, number) = ((line % NODES) as usize, line / NODES);
         let (height, at) = (number / 6, start + 37 * number);
         let hash = (0..4).fold(String::new(), |hash, part| {
