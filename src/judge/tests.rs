@@ -43,6 +43,7 @@ mod participation;
 mod process_events;
 mod properties;
 mod queries;
+mod quiet_period;
 mod readings;
 mod recovery_rules;
 mod repeated_heights;

@@ -29,6 +29,7 @@ mod membership;
 pub(crate) mod nodes;
 mod participation;
 mod queries;
+mod quiet_period;
 pub(crate) mod quorum;
 mod quorum_calculator;
 mod readiness;

@@ -151,7 +151,8 @@ impl View {
     }
 
     /// Returns the validators that follow the chain after the last step, but have not shown that they still sign. Each
-    /// must sign the last block of the steps or a later one; once a later one is known, only those count.
+    /// must sign the last block of the steps or a later one; once a later one is known, only those count. A block's
+    /// signers are known only with the next block, so the one before counts if the run needs no further block.
     pub(crate) fn list_owed_signatures(&self) -> Vec<NodeId> {
         if self.run.is_disabled(Invariant::Participation) || self.recovery().may_idle() {
             return Vec::new();
@@ -159,9 +160,11 @@ impl View {
         let Some(goal) = self.settle.goal() else {
             return Vec::new();
         };
-        let knows_later_block = self.participation.read_height() > goal;
-        let above = if knows_later_block {
+        let read_height = self.participation.read_height();
+        let above = if read_height > goal {
             goal
+        } else if read_height < goal && self.settle.accepts_last_block(&self.run) {
+            goal.saturating_sub(2)
         } else {
             goal.saturating_sub(1)
         };

@@ -35,6 +35,7 @@ impl View {
             }
         }
         self.apply_event(record);
+        self.settle.on_record(&self.run, &self.chain, record);
         // Only a record about a node changes whether that node can vote.
         self.refresh_quorum(observed.as_slice());
         self.update_demand(record);
@@ -132,7 +133,7 @@ impl View {
         match record {
             Record::Phase(Phase::Settling) => {
                 self.faults.mark_ending(&self.run, |_| true);
-                self.settle.begin(&self.run, &self.chain);
+                self.settle.begin(&self.run, &self.chain, &self.steps);
             }
             Record::StepSent(_) => {
                 self.steps.push();

@@ -2,11 +2,14 @@
 //! the steps must become final.
 
 use trialnet_model::Ms;
+use trialnet_model::record::Record;
 
 use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
 use crate::view::nodes::NodeId;
+use crate::view::quiet_period::{QuietPeriod, is_quiet};
 use crate::view::run::Run;
+use crate::view::steps::Steps;
 
 /// The state of the final recovery.
 #[derive(Clone, Debug, Default)]
@@ -15,6 +18,8 @@ pub(crate) struct Settle {
     catch_up: Option<CatchUp>,
     /// The quorum height when the last step ended. Every block up to it must be compared.
     goal: Option<u64>,
+    /// `None` before the network is ready, and after the last step if the nodes must show their recovery anew.
+    quiet: Option<QuietPeriod>,
 }
 
 /// How far a node is in the final recovery.
@@ -44,16 +49,50 @@ impl Settle {
         self.goal
     }
 
-    pub(super) fn begin(&mut self, run: &Run, chain: &Chain) {
+    /// Begins a new quiet period if `record` shows an action during the steps.
+    pub(super) fn on_record(&mut self, run: &Run, chain: &Chain, record: &Record) {
+        if run.ready().is_some() && self.goal.is_none() && !is_quiet(run, record) {
+            self.quiet = Some(QuietPeriod::begin(run, chain));
+        }
+    }
+
+    pub(super) fn begin(&mut self, run: &Run, chain: &Chain, steps: &Steps) {
+        let quiet = self.quiet.take();
         self.goal.get_or_insert(chain.quorum_height());
         self.restart(run, chain);
+        self.quiet = quiet.and_then(|quiet| quiet.end(run, chain, steps));
     }
 
     /// Restarts the wait for the nodes to catch up after the last step. Called when a fault's revert is verified.
     pub(super) fn restart(&mut self, run: &Run, chain: &Chain) {
         if self.goal.is_some() && run.auditing().is_none() {
             self.catch_up = Some(CatchUp::new(chain.max_height(), run.now()));
+            self.quiet = None;
         }
+    }
+
+    /// Whether the last block of the steps shows that the chain is live. If the run lasts until the recovery times
+    /// out, a further block must have followed.
+    pub(crate) fn accepts_last_block(&self, run: &Run) -> bool {
+        let Some((quiet, catch_up)) = self.quiet.as_ref().zip(self.catch_up.as_ref()) else {
+            return false;
+        };
+        let end = run.auditing().unwrap_or(run.now());
+        quiet.ends_with_block() && end <= catch_up.since() + run.plan().timeouts.settle
+    }
+
+    /// Whether `node`, which is now at `height`, has caught up after the last step.
+    pub(crate) fn has_caught_up(&self, run: &Run, node: NodeId, height: u64) -> bool {
+        let Some(catch_up) = &self.catch_up else { return false };
+        if catch_up.has_caught_up(node) {
+            return true;
+        }
+        let is_current = height > catch_up.mark() || height == catch_up.mark() && self.accepts_last_block(run);
+        is_current
+            && self
+                .quiet
+                .as_ref()
+                .is_some_and(|quiet| quiet.has_followed(node, height))
     }
 
     /// Counts a poll of `node`. `has_passed` says whether the node has caught up beyond a given height.
@@ -62,7 +101,8 @@ impl Settle {
         if run.auditing().is_some() {
             return;
         }
-        if let Some(catch_up) = &mut self.catch_up {
+        let quiet = self.quiet.as_mut().map(QuietPeriod::catch_up_mut);
+        for catch_up in self.catch_up.iter_mut().chain(quiet) {
             let is_caught_up = sent >= catch_up.since() && has_passed(catch_up.mark());
             catch_up.count_poll(node, is_caught_up);
         }

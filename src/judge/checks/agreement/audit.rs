@@ -252,7 +252,12 @@ impl Audit {
             let common = nodes.iter().map(|node| latest_height(view, *node, query)).min();
             let goal = common.max(view.settle.goal()).unwrap_or(0);
             for &node in &nodes {
-                let height = latest_height(view, node, query).min(goal);
+                let mut height = latest_height(view, node, query).min(goal);
+                // Without a further block, the state after the last one is the evidence that the node has executed it.
+                if view.settle.accepts_last_block(&view.run) {
+                    let stored = latest_height(view, node, Query::Headers);
+                    height = height.max(stored.min(view.settle.goal().unwrap_or(0)));
+                }
                 if height >= first_height(view) {
                     last.insert((node, query), height);
                     self.reported.entry((node, query)).or_default();

@@ -59,9 +59,10 @@ impl RecoveryStatus<'_> {
     /// Returns the first requirement of the final recovery that `node` does not meet.
     fn settling_of(&self, node: NodeId, catch_up: &CatchUp, goal: u64) -> Settling {
         let mark = catch_up.mark();
+        let height = self.nodes[node].height().unwrap_or(0);
         if self.describe_divergence(node, mark).is_some() {
             Settling::Converging(mark)
-        } else if !catch_up.has_caught_up(node) {
+        } else if !self.settle.has_caught_up(self.run, node, height) {
             Settling::CatchingUp(mark)
         } else if let Some(height) = self.awaited_signature(node) {
             Settling::Signing(height)
