@@ -12,6 +12,7 @@ pub mod files;
 mod gc;
 mod help;
 mod image;
+mod jobs;
 mod judge;
 mod list;
 mod logs;

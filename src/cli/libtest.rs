@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_agent::binary::find_program;
@@ -14,7 +15,8 @@ use trialnet_report::run_dir;
 use trialnet_report::summary::{Layout, summary};
 use trialnet_report::text::strip_controls;
 use trialnet_report::ui::{Color, Ui, printable};
-use trialnet_run::RunOptions;
+use trialnet_run::scheduler::{Demand, MAX_RUNS, Scheduler};
+use trialnet_run::{RunOptions, RunOutcome};
 use trialnet_scenario::{Assignments, LoadedScenario};
 
 use crate::commands::files;
@@ -38,9 +40,8 @@ pub fn libtest_main(paths: &[&str]) -> ExitCode {
         return code;
     }
     let mut arguments = Arguments::from_args();
-    // A scenario mostly waits for its nodes.
-    let threads = || std::thread::available_parallelism().map_or(1, |cores| 2 * cores.get() + 1);
-    arguments.test_threads.get_or_insert_with(threads);
+    // The scheduler decides how many of the threads run a network.
+    arguments.test_threads.get_or_insert(MAX_RUNS);
     let paths: Vec<PathBuf> = paths.iter().map(PathBuf::from).collect();
     let list = || -> Result<Vec<Trial>, Failed> {
         let (backend, seed) = (env::backend()?, env::seed()?);
@@ -143,7 +144,7 @@ fn prerequisite(plan: &ScenarioPlan, backend: BackendKind) -> (bool, String) {
 
 /// Returns whether the kubeconfig points to a local cluster, without contacting it.
 fn has_cluster() -> bool {
-    static FOUND: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
+    static FOUND: LazyLock<bool> = LazyLock::new(|| {
         provider::choose(&Kubernetes::default(), &Flags::default())
             .is_ok_and(|cluster| cluster.context != provider::IN_CLUSTER)
     });
@@ -168,11 +169,8 @@ fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
     let runs = env::target_dir().join("trialnet");
     // In a workspace this is inside the package, where build output is not usually git-ignored.
     run_dir::create_git_ignored(&runs)?;
-    let options = RunOptions {
-        run_dir: Some(runs.join(format!("{}-{}", plan.name(), trialnet_run::run_id()))),
-        ..RunOptions::new()?
-    };
-    let outcome = process::runtime()?.block_on(Box::pin(trialnet_run::run(loaded, options, |_, _| {})))?;
+    let runtime = process::runtime()?;
+    let outcome = runtime.block_on(Box::pin(run_when_admitted(&loaded, &runs)))?;
     if !outcome.leftovers.is_empty() {
         return Err(format!("left behind: {}", outcome.leftovers.join("; ")).into());
     }
@@ -180,4 +178,22 @@ fn check(file: &Path, loaded: LoadedScenario) -> Result<(), Failed> {
         let summary = summary(&outcome.report, &plan, file, &outcome.run_dir, Layout::FULL);
         printable(&format!("{mismatch}\n{}", anstream::adapter::strip_str(&summary))).into()
     })
+}
+
+/// Runs a scenario in a new directory below `runs`, and again alone if other tests have starved it.
+async fn run_when_admitted(loaded: &LoadedScenario, runs: &Path) -> Result<RunOutcome, Failed> {
+    static SCHEDULER: LazyLock<Scheduler> = LazyLock::new(|| Scheduler::new(None, Flags::default()));
+    let mut demand = Demand::of(&loaded.plan);
+    loop {
+        let slot = SCHEDULER.admit(&loaded.plan, demand.clone()).await;
+        let options = RunOptions {
+            run_dir: Some(runs.join(format!("{}-{}", loaded.plan.name(), trialnet_run::run_id()))),
+            ..RunOptions::new()?
+        };
+        let outcome = trialnet_run::run(loaded.clone(), options, |_, event| slot.observe(event)).await?;
+        if !outcome.leftovers.is_empty() || !slot.was_starved(&loaded.plan, &outcome.report) {
+            return Ok(outcome);
+        }
+        demand.require_host_alone();
+    }
 }

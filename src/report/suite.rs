@@ -189,6 +189,13 @@ impl RunResult {
         self.format_with_label(&paint::warn("RETRY"), &" ".repeat(position.len()), &note, width)
     }
 
+    /// Returns the line that announces that other runs have starved the last attempt, which is repeated alone.
+    #[must_use]
+    pub fn format_starved_line(&self, position: &str, width: usize) -> String {
+        let note = ": starved by other runs; it will be repeated alone";
+        self.format_with_label(&paint::dim("AGAIN"), &" ".repeat(position.len()), note, width)
+    }
+
     fn format_with_label(&self, label: &str, position: &str, note: &str, width: usize) -> String {
         let start = format!(" {:>6} {position} ", format_seconds(wall_time(&self.last.report)));
         let room = width

@@ -5,6 +5,7 @@
 
 pub mod backend;
 pub mod detached;
+pub mod scheduler;
 
 mod event_store;
 mod installed;

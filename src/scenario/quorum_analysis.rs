@@ -13,6 +13,7 @@ mod fault_length;
 mod finality;
 mod halt;
 mod outages;
+mod schedule;
 mod sums;
 
 #[cfg(test)]
@@ -30,6 +31,7 @@ use trialnet_model::{Action, FaultDuration, Plan, Step, StepQuorum, Targets};
 
 pub(crate) use self::allow::read_allowed_codes;
 use self::outages::{Cause, Outage};
+pub use self::schedule::estimate_run_length;
 use self::sums::{Outlook, QuorumSums};
 use crate::diag::Severity;
 

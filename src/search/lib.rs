@@ -14,4 +14,4 @@ mod tests;
 mod trial;
 
 pub use error::SearchError;
-pub use trial::{ScenarioRunner, Trial, TrialOutcome};
+pub use trial::{Admission, ScenarioRunner, Trial, TrialOutcome};

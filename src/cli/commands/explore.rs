@@ -18,6 +18,7 @@ use trialnet_search::explore::{CandidateRunner, Limits, Search, Store, hash_inpu
 use trialnet_search::generate::Generator;
 
 use super::context::Context;
+use super::jobs::JobsArg;
 use super::options::{Backend, ClusterArgs};
 use super::scenarios::LoadArgs;
 use super::session::parse_duration;
@@ -42,9 +43,8 @@ pub(crate) struct ExploreArgs {
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
 
-    /// Number of concurrent runs; with --pods, in each pod.
-    #[arg(long, short, value_name = "N", default_value = "2")]
-    jobs: NonZeroUsize,
+    #[command(flatten)]
+    jobs: JobsArg,
 
     /// Maximum number of runs to spend on shrinking one failure; 0 also skips the reruns that measure its rate.
     #[arg(long, value_name = "N", default_value = "40")]
@@ -65,7 +65,8 @@ pub(crate) struct ExploreArgs {
     #[command(flatten)]
     load: LoadArgs,
 
-    /// Explore in an Indexed Job of N pods, each of which runs its networks as processes, and merge the results.
+    /// Explore in an Indexed Job of N pods, each of which runs its networks as processes with its own --jobs, and
+    /// merge the results.
     #[arg(long, value_name = "N", help_heading = "Cluster")]
     pods: Option<NonZeroUsize>,
 
@@ -155,17 +156,24 @@ async fn explore(args: &ExploreArgs, generator: Arc<Generator>, store: &Store, c
             None => SystemTime::now() + args.duration.duration(),
         },
         candidates: args.candidates.map_or(usize::MAX, NonZeroUsize::get),
-        jobs: args.jobs.get(),
         shrink_runs: args.shrink_runs,
     };
     let options = context.run_options(None, args.cluster.flags());
     if let Some(count) = args.pods {
-        let exploring = pods::explore(&generator, &options, store, limits, count.get(), args.image.clone());
+        let exploring = pods::explore(
+            &generator,
+            &options,
+            store,
+            limits,
+            args.jobs,
+            count.get(),
+            args.image.clone(),
+        );
         return Box::pin(exploring).await;
     }
     let runner = CandidateRunner {
         generator,
-        scenarios: Arc::new(TrialRunner(options)),
+        scenarios: Arc::new(TrialRunner::new(options, args.jobs.max())),
         stop: context.cancel.stop.clone(),
     };
     Ok(Box::pin(Search::new(&runner, store, limits, args.seed).run()).await?)

@@ -24,6 +24,7 @@ use trialnet_run::RunOptions;
 use self::attempt::{QueuedRun, run_once};
 use super::catalog::Catalog;
 use super::context::{Context, print_json};
+use super::jobs::JobsArg;
 use super::options::{Backend, ClusterArgs, CreateArg};
 use super::scenarios::{FileRun, LoadArgs};
 use super::selection::SelectArgs;
@@ -42,9 +43,8 @@ pub(crate) struct RunArgs {
     #[command(flatten)]
     select: SelectArgs,
 
-    /// Number of scenarios to run concurrently.
-    #[arg(long, short, value_name = "N", default_value = "1")]
-    jobs: NonZeroUsize,
+    #[command(flatten)]
+    jobs: JobsArg,
 
     /// Run each scenario N times, then report the pass rate and the spread of timings. Each repetition gets a new
     /// random seed, unless --seed or the file sets one.
@@ -178,7 +178,7 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
     let exit_code = if !is_suite && let [only] = runs.as_slice() {
         options.run_dir.clone_from(&args.dir);
         let queued = QueuedRun::new(only.clone(), &runs, None);
-        let result = Box::pin(run_once(queued, options, args.clone(), false, ui.clone())).await?;
+        let result = Box::pin(run_once(queued, options, args.clone(), None, ui.clone())).await?;
         publish_result(args, &result, ui);
         let exit_code = exit::for_outcome(&result.plan, &result.last.report);
         suite.results.push(result);
@@ -378,7 +378,10 @@ mod tests {
             panic!("not run")
         };
         assert_eq!(args.files, ["a.toml", "scenarios"].map(PathBuf::from));
-        assert_eq!((args.jobs.get(), args.seed, args.keep), (4, Some(7), Keep::OnFailure));
+        assert_eq!(
+            (args.jobs.max(), args.seed, args.keep),
+            (NonZeroUsize::new(4), Some(7), Keep::OnFailure)
+        );
         assert!(args.fail_fast && args.dir.is_none());
     }
 }

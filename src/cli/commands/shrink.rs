@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, ValueHint};
-use trialnet_model::{Capability, count};
+use trialnet_model::{Ms, count};
 use trialnet_report::exit;
 use trialnet_report::run_dir::HOME;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_search::shrink::{Budget, FailedRun, ShrinkOptions, ShrinkResult, shrink};
 
 use super::context::Context;
+use super::jobs::JobsArg;
 use super::options::ClusterArgs;
 use super::plan::schedule_table;
+use super::session::parse_duration;
 use crate::error::{CommandError, Result, UsageContext};
 use crate::search::TrialRunner;
 
@@ -33,6 +35,10 @@ pub(crate) struct ShrinkArgs {
     #[arg(long, value_name = "CODE")]
     code: Option<String>,
 
+    /// For how long to try smaller schedules. The smallest one so far is then confirmed and written.
+    #[arg(long = "for", value_name = "DURATION", default_value = "30m", value_parser = parse_duration)]
+    duration: Ms,
+
     /// Maximum total number of runs to spend on the search.
     #[arg(long, value_name = "N", default_value = "200")]
     tries: NonZeroUsize,
@@ -41,9 +47,8 @@ pub(crate) struct ShrinkArgs {
     #[arg(long, value_name = "N", default_value = "2")]
     repeat: NonZeroUsize,
 
-    /// Number of concurrent runs.
-    #[arg(long, short, value_name = "N", default_value = "2")]
-    jobs: NonZeroUsize,
+    #[command(flatten)]
+    jobs: JobsArg,
 
     #[command(flatten)]
     cluster: ClusterArgs,
@@ -65,19 +70,16 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
     if output.exists() {
         return Err(CommandError::usage(format!("{} already exists", output.display())).with_help(OUTPUT_HELP));
     }
-    let mut budget = Budget {
+    let budget = Budget {
         runs: args.tries.get(),
         repeat: args.repeat.get(),
-        jobs: args.jobs.get(),
     };
-    // Concurrent runs would inject faults into the same attached pods.
-    if !failure.plan.network_has(Capability::StartedByRun) {
-        budget.jobs = 1;
-    }
+    let run_options = context.run_options(None, args.cluster.flags());
     let options = ShrinkOptions {
         budget,
+        time_limit: args.duration.duration(),
         dir: Path::new(HOME).join(format!("shrink-{}", trialnet_run::run_id())),
-        runner: Arc::new(TrialRunner(context.run_options(None, args.cluster.flags()))),
+        runner: Arc::new(TrialRunner::new(run_options, args.jobs.max())),
         stop: context.cancel.stop.clone(),
     };
     ui.err(&format!(
@@ -109,6 +111,9 @@ fn print_result(failure: &FailedRun, smallest: &ShrinkResult, output: &Path, ui:
     ui.out(&schedule_table(&smallest.schedule));
     if smallest.removed_nodes > 0 {
         ui.out(&format!("removed {}", count(smallest.removed_nodes, "node")));
+    }
+    if smallest.is_timed_out {
+        ui.out("the time ran out, so a smaller schedule may still fail; raise --for to search on");
     }
     let form = if smallest.steps_only {
         "as ordinary steps"

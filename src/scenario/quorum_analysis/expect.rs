@@ -6,10 +6,11 @@ use trialnet_model::fault::timeline::{Activity, Point};
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{
-    Action, Bounds, Capability, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
+    Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
 };
 
 use super::outages::Outage;
+use super::schedule::has_known_block_time;
 use super::{Analyzer, format_heal, list_names, upgrade_help};
 
 /// The blocks that an expectation or a `when` condition needs.
@@ -115,12 +116,6 @@ impl<'a> Analyzer<'a> {
         }
     }
 
-    /// Returns whether blocks can be assumed to arrive every `block_time`. This requires a known consensus model, and
-    /// nodes that trialnet configures itself (no attached pods).
-    pub(super) fn has_known_block_time(&self) -> bool {
-        self.model_known && self.plan.network_has(Capability::GeneratedFiles)
-    }
-
     /// Warns of an expectation of more blocks than the chain can produce in time.
     fn check_block_rate(&mut self, step: &Step, expect: &Expect) {
         let block = self.plan.network.block_time;
@@ -128,7 +123,7 @@ impl<'a> Analyzer<'a> {
             return;
         };
         // A node that is catching up gains blocks faster than the chain.
-        if !self.has_known_block_time()
+        if !has_known_block_time(self.plan)
             || expect.nodes.is_some()
             || blocks.saturating_sub(1).saturating_mul(block.0) <= within.0.saturating_mul(2)
         {
@@ -155,7 +150,7 @@ impl<'a> Analyzer<'a> {
             return;
         };
         let reachable = |first: u64| highest <= first + 1 + 2 * run.0 / block.0.max(1);
-        if !self.has_known_block_time() || self.plan.network.initial_height.is_none_or(reachable) {
+        if !has_known_block_time(self.plan) || self.plan.network.initial_height.is_none_or(reachable) {
             return;
         }
         let message = format!(

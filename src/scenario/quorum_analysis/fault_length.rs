@@ -8,33 +8,19 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::fault::timeline::{Activity, FaultTimeline, Lifetime};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::ExpectedLiveness::MustHalt;
-use trialnet_model::{
-    Action, Condition, Expect, Fault, FaultDuration, Finality, Ms, Node, StartCondition, Step, Targets, Window,
-};
+use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Ms, Node, Step, Targets, Window};
 
 use super::Analyzer;
-
-/// The number of block times from sending a transaction until every node has committed it.
-const TX_BLOCKS: u64 = 2;
-/// The number of epochs that a healthy chain takes at least to finalize a new block.
-const FINALITY_EPOCHS: u64 = 2;
+use super::schedule::{Schedule, estimate_schedule};
 
 /// The number of block times that a BFT chain loses to a proposer that is down.
 const MISSED_PROPOSAL_BLOCKS: u64 = 3;
-
-/// The estimated times of a step, since the network became ready.
-#[derive(Clone, Copy)]
-struct Schedule {
-    start: Ms,
-    /// How long the step takes; `None` if that is unknown and may be long.
-    length: Option<Ms>,
-}
 
 impl Analyzer<'_> {
     /// Checks every expectation that has no other problem against the faults of earlier steps.
     pub(super) fn check_fault_lengths(&mut self) {
         let plan = self.plan;
-        let schedule = self.estimate_schedule();
+        let schedule = estimate_schedule(plan);
         let timeline = FaultTimeline::new(plan);
         let reported: BTreeSet<usize> = self.problems.iter().map(|problem| problem.step).collect();
         for step in &plan.steps {
@@ -154,51 +140,5 @@ impl Analyzer<'_> {
             }
         }
         end
-    }
-
-    fn estimate_schedule(&self) -> Vec<Schedule> {
-        let mut now = Ms(0);
-        let mut schedule = Vec::new();
-        for step in &self.plan.steps {
-            let (start, is_known) = match &step.when {
-                None => (now, true),
-                Some(StartCondition::After(delay)) => (now + *delay, true),
-                Some(_) => (now, false),
-            };
-            let length = self.estimate_length(step, start).filter(|_| is_known);
-            schedule.push(Schedule { start, length });
-            if !step.background {
-                now = start + length.unwrap_or_default();
-            }
-        }
-        schedule
-    }
-
-    /// Returns how long a step takes on a healthy chain if it starts at `start`; `None` if that is unknown.
-    fn estimate_length(&self, step: &Step, start: Ms) -> Option<Ms> {
-        let network = &self.plan.network;
-        let time_of = |blocks: u64| {
-            let time = (network.block_time * blocks).min(self.plan.timeouts.run);
-            self.has_known_block_time().then_some(time)
-        };
-        match &step.action {
-            Action::Wait(time) => Some(*time),
-            Action::Load(load) => load.duration,
-            Action::Fault(fault) if fault.duration == FaultDuration::Immediate => None,
-            Action::Fault(_) | Action::Heal { .. } | Action::Tx(_) => Some(Ms(0)),
-            Action::Expect(expect) => match (&expect.condition, expect.window) {
-                (_, Window::For(time)) => Some(time),
-                (_, Window::Now | Window::Never) => Some(Ms(0)),
-                (Condition::Progress { blocks }, _) => time_of(*blocks),
-                (Condition::Height(bounds), _) => {
-                    let blocks = bounds.at_least.unwrap_or(0).saturating_sub(network.initial_height?);
-                    Some(time_of(blocks)?.since(start))
-                }
-                (Condition::Tx { .. }, _) => time_of(TX_BLOCKS),
-                (Condition::Finality(Finality::Advances(_)), _) => Some(network.epoch()? * FINALITY_EPOCHS),
-                _ => None,
-            },
-            _ => None,
-        }
     }
 }

@@ -17,12 +17,13 @@ use trialnet_model::verdict::Finding;
 use trialnet_report::finding::{blames_chain, message_rows};
 use trialnet_report::layout::LOGS;
 use trialnet_report::summary::format_leftovers;
+use trialnet_scenario::LoadedScenario;
 
 use super::signature::{LastStates, id_of};
 use crate::candidate::Candidate;
 use crate::error::{Result, SearchError};
 use crate::generate::Generator;
-use crate::trial::{ScenarioRunner, Trial, run_trial};
+use crate::trial::{Admission, ScenarioRunner, Trial, admit_trial, run_trial};
 
 /// How many bytes at the end of a log can contribute to a signature.
 const LOG_END_BYTES: u64 = 4 << 20;
@@ -35,6 +36,13 @@ pub struct CandidateRunner {
     pub scenarios: Arc<dyn ScenarioRunner>,
     /// Cancelling this interrupts the runs in progress, and ends the exploration.
     pub stop: CancellationToken,
+}
+
+/// A candidate whose run may start.
+pub(super) struct AdmittedCandidate {
+    candidate: Candidate,
+    scenario: LoadedScenario,
+    admission: Box<dyn Admission>,
 }
 
 /// What the records of a run show besides its report.
@@ -94,18 +102,46 @@ impl Observations {
 }
 
 impl CandidateRunner {
-    /// Runs a candidate in `run_dir`. Returns `None` if the run was interrupted.
-    pub(super) async fn run(&self, candidate: &Candidate, run_dir: &Path) -> Result<Option<CandidateResult>> {
-        let base = self.generator.base();
+    /// Waits until there is room for the run of a candidate. Returns `None` if the exploration is interrupted first.
+    pub(super) async fn admit(&self, candidate: Candidate) -> Result<Option<AdmittedCandidate>> {
         let seed = candidate.seed;
-        let scenario = base.load(candidate, None);
+        let scenario = self.generator.base().load(&candidate, None);
+        let scenario = scenario.map_err(|reason| SearchError::InvalidCandidate { seed, reason })?;
+        let Some(admission) = admit_trial(&self.scenarios, &scenario, &self.stop).await else {
+            return Ok(None);
+        };
+        Ok(Some(AdmittedCandidate {
+            candidate,
+            scenario,
+            admission,
+        }))
+    }
+
+    /// Runs a candidate in `run_dir` as soon as there is room. Returns `None` if the run was interrupted.
+    pub(super) async fn run(&self, candidate: &Candidate, run_dir: &Path) -> Result<Option<CandidateResult>> {
+        match self.admit(candidate.clone()).await? {
+            Some(admitted) => self.run_admitted(admitted, run_dir).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Like [`Self::run`], for a candidate that may start at once.
+    pub(super) async fn run_admitted(
+        &self,
+        admitted: AdmittedCandidate,
+        run_dir: &Path,
+    ) -> Result<Option<CandidateResult>> {
+        let base = self.generator.base();
+        let candidate = &admitted.candidate;
+        let seed = candidate.seed;
         let trial = Trial {
-            scenario: scenario.map_err(|reason| SearchError::InvalidCandidate { seed, reason })?,
+            scenario: admitted.scenario,
             run_dir: run_dir.to_owned(),
             stop: self.stop.clone(),
         };
         let begun = Instant::now();
-        let (outcome, observations) = run_trial(&self.scenarios, trial, Observations::observe).await?;
+        let (outcome, observations) =
+            run_trial(&self.scenarios, admitted.admission, trial, Observations::observe).await?;
         // An exploration is resumable, and would otherwise leave more behind with each candidate.
         if let Some(leftovers) = format_leftovers(&outcome.leftovers) {
             return Err(SearchError::Leftovers(leftovers));

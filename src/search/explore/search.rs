@@ -1,16 +1,17 @@
 //! Divides the time of an exploration between new candidates and the shrinking of failures.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use tokio::sync::Notify;
 use trialnet_model::plan::explore::{CandidateResult, Entry, Failure, Reproducer};
 use trialnet_report::exploration::run_path;
 use trialnet_tasks as tasks;
 
-use super::runner::CandidateRunner;
+use super::runner::{AdmittedCandidate, CandidateRunner};
 use super::store::{Store, read_candidate};
 use crate::candidate::Candidate;
 use crate::error::{Result, SearchError};
@@ -21,8 +22,8 @@ use crate::shrink::trials::{Budget, Trials};
 const RERUNS: usize = 5;
 /// How many run directories are kept for each signature.
 const KEPT_RUNS: usize = 3;
-/// No further failure is shrunk once shrinking has taken one part in this many of all jobs' time.
-const SHRINKING_SHARE: u32 = 4;
+/// No further failure is shrunk beside the candidates once shrinking has taken one part in this many of the time.
+const SHRINKING_SHARE: u32 = 2;
 
 /// The limits of an exploration.
 #[derive(Clone, Copy)]
@@ -31,20 +32,22 @@ pub struct Limits {
     pub deadline: SystemTime,
     /// The most candidates to generate.
     pub candidates: usize,
-    /// The number of concurrent runs.
-    pub jobs: usize,
     /// The most runs for shrinking one failure.
     pub shrink_runs: usize,
 }
 
-/// An exploration on this host. Its jobs share one task.
+/// An exploration on this host. One task starts its runs and stores their results.
 pub struct Search<'a> {
     runner: &'a CandidateRunner,
     store: &'a Store,
     limits: Limits,
     next_seed: Cell<u64>,
-    generated: Cell<usize>,
-    has_error: Cell<bool>,
+    /// Whether the last candidate has ended.
+    has_all_candidates: Cell<bool>,
+    /// Wakes the shrinker after a new result, and after the last one.
+    changed: Notify,
+    /// The first error, after which the runs in progress only finish.
+    error: RefCell<Option<SearchError>>,
 }
 
 impl<'a> Search<'a> {
@@ -57,8 +60,9 @@ impl<'a> Search<'a> {
             store,
             limits,
             next_seed,
-            generated: Cell::new(0),
-            has_error: Cell::new(false),
+            has_all_candidates: Cell::new(false),
+            changed: Notify::new(),
+            error: RefCell::new(None),
         }
     }
 
@@ -73,22 +77,30 @@ impl<'a> Search<'a> {
         for failure in &outdated {
             self.recheck(failure).await?;
         }
-        let jobs = (0..self.limits.jobs).map(|number| self.run_job_or_end_all(number));
-        for result in join_all(jobs).await {
-            result?;
-        }
-        // With --candidates, time may be left.
-        while self.limits.shrink_runs > 0
-            && !self.is_over()
-            && let Some(failure) = self.find_unshrunk()
-        {
-            self.shrink_failure(failure).await?;
-        }
-        Ok(())
+        tokio::join!(Box::pin(self.run_candidates()), Box::pin(self.shrink_failures()));
+        self.error.take().map_or(Ok(()), Err)
     }
 
     fn is_over(&self) -> bool {
-        self.runner.stop.is_cancelled() || self.has_error.get() || SystemTime::now() >= self.limits.deadline
+        self.runner.stop.is_cancelled() || self.error.borrow().is_some() || self.time_left().is_zero()
+    }
+
+    fn time_left(&self) -> Duration {
+        self.limits
+            .deadline
+            .duration_since(SystemTime::now())
+            .unwrap_or_default()
+    }
+
+    /// Returns the value of `result`, or else ends the exploration with its error.
+    fn check<T>(&self, result: Result<T>) -> Option<T> {
+        match result {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.error.borrow_mut().get_or_insert(error);
+                None
+            }
+        }
     }
 
     /// Returns the next seed that no stored result has.
@@ -107,38 +119,51 @@ impl<'a> Search<'a> {
         Some(group.example.clone())
     }
 
-    /// Runs the job with this number. After an error, the other jobs only finish their current runs.
-    async fn run_job_or_end_all(&self, number: usize) -> Result<()> {
-        // Only the first job shrinks, so that no failure is shrunk twice.
-        let mut shrinking_time = Duration::ZERO;
-        if number == 0 && self.limits.shrink_runs > 0 {
-            let left = self.limits.deadline.duration_since(SystemTime::now());
-            shrinking_time = left.unwrap_or_default() * self.limits.jobs as u32 / SHRINKING_SHARE;
-        }
-        let result = Box::pin(self.run_job(shrinking_time)).await;
-        if result.is_err() {
-            self.has_error.set(true);
-        }
-        result
+    /// Starts a new candidate whenever there is room for one, and waits for all of them.
+    async fn run_candidates(&self) {
+        let admitted = stream::unfold((), async |()| Some((self.check(self.admit_candidate().await)??, ())));
+        let running = admitted
+            .take(self.limits.candidates)
+            .for_each_concurrent(None, async |candidate| {
+                self.check(self.run_candidate(candidate).await);
+            });
+        running.await;
+        self.has_all_candidates.set(true);
+        self.changed.notify_one();
     }
 
-    async fn run_job(&self, mut shrinking_time: Duration) -> Result<()> {
-        while !self.is_over() && self.generated.get() < self.limits.candidates {
-            if !shrinking_time.is_zero()
+    /// Generates a candidate, and waits for room. Returns `None` if the exploration is over by then.
+    async fn admit_candidate(&self) -> Result<Option<AdmittedCandidate>> {
+        if self.is_over() {
+            return Ok(None);
+        }
+        let generator = Arc::clone(&self.runner.generator);
+        let seed = self.take_seed();
+        let candidate = tasks::spawn_blocking(move || generator.generate(seed)).await?;
+        let admitted = self.runner.admit(candidate).await?;
+        if self.is_over() {
+            return Ok(None);
+        }
+        Ok(admitted)
+    }
+
+    /// Shrinks the failures one after the other: beside the candidates for a share of the time, and then without them.
+    async fn shrink_failures(&self) {
+        let mut shrinking_time = self.time_left() / SHRINKING_SHARE;
+        while self.limits.shrink_runs > 0 && !self.is_over() {
+            let has_all_candidates = self.has_all_candidates.get();
+            if (has_all_candidates || !shrinking_time.is_zero())
                 && let Some(failure) = self.find_unshrunk()
             {
                 let begun = Instant::now();
-                self.shrink_failure(failure).await?;
+                self.check(self.shrink_failure(failure).await);
                 shrinking_time = shrinking_time.saturating_sub(begun.elapsed());
-                continue;
+            } else if has_all_candidates {
+                return;
+            } else {
+                self.changed.notified().await;
             }
-            self.generated.update(|count| count + 1);
-            let generator = Arc::clone(&self.runner.generator);
-            let seed = self.take_seed();
-            let candidate = tasks::spawn_blocking(move || generator.generate(seed)).await?;
-            self.run_candidate(&candidate).await?;
         }
-        Ok(())
     }
 
     /// Runs the base without faults. Its failure is not stored, so that a corrected base can use the same directory.
@@ -186,9 +211,9 @@ impl<'a> Search<'a> {
         self.store.add(&Entry::Fixed(outdated.id.clone()))
     }
 
-    async fn run_candidate(&self, candidate: &Candidate) -> Result<()> {
+    async fn run_candidate(&self, candidate: AdmittedCandidate) -> Result<()> {
         let run_dir = self.store.scratch_dir();
-        let Some(result) = self.runner.run(candidate, &run_dir).await? else {
+        let Some(result) = self.runner.run_admitted(candidate, &run_dir).await? else {
             return Ok(());
         };
         self.store_result(result, &run_dir)
@@ -203,6 +228,7 @@ impl<'a> Search<'a> {
         }
         // The store deletes what remains.
         drop(fs_err::remove_dir_all(run_dir));
+        self.changed.notify_one();
         self.store.add(&Entry::Candidate(result))
     }
 
@@ -298,12 +324,12 @@ impl<'a> Search<'a> {
         candidates: &[Candidate],
         id: &str,
     ) -> Result<Option<(usize, Failure)>> {
-        // With one job, only the interruption of the whole exploration stops a run.
+        // New candidates use the rest of the host, so each run ends before the next one starts.
         let found = trials.find_failing(candidates, async |candidate, _stop| {
             if self.is_over() {
-                return Ok(None);
+                return None;
             }
-            self.reproduce(candidate, id).await
+            Some(std::future::ready(self.reproduce(candidate, id).await))
         });
         found.await
     }
@@ -319,8 +345,6 @@ impl<'a> Search<'a> {
                 runs: self.limits.shrink_runs,
                 // Enough for a candidate with the same rate to fail more often than not.
                 repeat: RERUNS.div_ceil(best.reproduced),
-                // The other jobs keep running new candidates.
-                jobs: 1,
             };
             failure = self.shrink(failure, budget).await?;
         }

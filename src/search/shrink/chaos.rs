@@ -12,6 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 use trialnet_model::record::Event;
@@ -28,12 +29,14 @@ pub use self::failure::FailedRun;
 use super::minimize::minimize;
 use super::trials::{Budget, Trials};
 use crate::error::{Result, SearchError};
-use crate::trial::{ScenarioRunner, Trial, new_run_dir, run_trial};
+use crate::trial::{Admission, ScenarioRunner, Trial, admit_trial, new_run_dir, run_trial};
 
 /// Options for the search for the smallest fault schedule that still fails.
 pub struct ShrinkOptions {
     /// The limits of the search.
     pub budget: Budget,
+    /// For how long runs of smaller cases may start. The runs that confirm the result may start later.
+    pub time_limit: Duration,
     /// The parent of the temporary run directories.
     pub dir: PathBuf,
     /// Runs the smaller scenarios.
@@ -56,6 +59,8 @@ pub struct ShrinkResult {
     pub confirmed: bool,
     /// The number of runs that the search took.
     pub runs: usize,
+    /// Whether the time limit has ended the search, so that a smaller schedule may still fail.
+    pub is_timed_out: bool,
 }
 
 /// Reruns a failed chaos run with ever smaller fault schedules, and turns the smallest failing one into a scenario.
@@ -70,7 +75,9 @@ pub async fn shrink(failure: &FailedRun, options: &ShrinkOptions, ui: &Ui) -> Re
         ui,
         trials: Trials::new(options.budget, &options.stop),
         verification_times: BTreeMap::new(),
+        deadline: None,
     };
+    let deadline = Instant::now() + options.time_limit;
     let mut case = Case::new(failure.schedule.clone());
     if search.find_failing_case(&[case.clone()]).await?.is_none() {
         search.check_interrupted()?;
@@ -79,13 +86,16 @@ pub async fn shrink(failure: &FailedRun, options: &ShrinkOptions, ui: &Ui) -> Re
             code: failure.code.clone(),
         });
     }
+    search.deadline = Some(deadline);
     // The steps go first, because all later runs are shorter without them.
     if search.find_failing_case(&[case.without_steps()]).await?.is_some() {
         case = case.without_steps();
     }
     let case = minimize(failure, case, async |cases| search.find_failing_case(cases).await).await?;
     search.check_interrupted()?;
-    let smallest = search.render_and_confirm(case).await?;
+    let is_timed_out = has_passed(search.deadline.take());
+    let mut smallest = search.render_and_confirm(case).await?;
+    smallest.is_timed_out = is_timed_out;
     search.check_interrupted()?;
     Ok(smallest)
 }
@@ -98,6 +108,12 @@ struct Search<'a> {
     trials: Trials,
     /// The time that injecting and verifying each fault took, by fault ID, in the last run that reproduced the failure.
     verification_times: BTreeMap<String, Ms>,
+    /// The time after which no run starts; `None` while the runs are not limited.
+    deadline: Option<Instant>,
+}
+
+fn has_passed(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| Instant::now() >= deadline)
 }
 
 impl Search<'_> {
@@ -114,6 +130,9 @@ impl Search<'_> {
 
     /// Runs the valid `cases`, and returns the index of one that fails.
     async fn find_failing_case(&mut self, cases: &[Case]) -> Result<Option<usize>> {
+        if has_passed(self.deadline) {
+            return Ok(None);
+        }
         let mut scenarios = Vec::new();
         for case in cases {
             scenarios.push(self.failure.load(case).expect("the case is valid"));
@@ -143,8 +162,19 @@ impl Search<'_> {
     }
 
     async fn find_failing_scenario(&mut self, scenarios: &[LoadedScenario]) -> Result<Option<usize>> {
+        let Self {
+            failure,
+            options,
+            ui,
+            deadline,
+            ..
+        } = *self;
         let found = self.trials.find_failing(scenarios, async |scenario, stop| {
-            reproduce(self.failure, scenario, self.options, self.ui, stop).await
+            let admission = admit_trial(&options.runner, scenario, &stop).await?;
+            if has_passed(deadline) {
+                return None;
+            }
+            Some(reproduce(failure, scenario, admission, options, ui, stop))
         });
         let Some((index, report)) = found.await? else {
             return Ok(None);
@@ -169,6 +199,7 @@ impl Search<'_> {
             steps_only: true,
             confirmed: false,
             runs: 0,
+            is_timed_out: false,
         };
         // The faults cannot be merged into the original steps, because their relative order is not known in advance.
         if !case.with_steps
@@ -211,6 +242,7 @@ impl Search<'_> {
 async fn reproduce(
     failure: &FailedRun,
     scenario: &LoadedScenario,
+    admission: Box<dyn Admission>,
     options: &ShrinkOptions,
     ui: &Ui,
     stop: CancellationToken,
@@ -222,15 +254,20 @@ async fn reproduce(
         stop: stop.clone(),
     };
     let expected = failure.clone();
-    let running = run_trial(&options.runner, trial, move |(): &mut (), dir: &Path, event: &Event| {
-        // The rest of the run would only take time.
-        if let Event::Finding(finding) = event
-            && expected.matches(finding)
-            && is_network_path(dir, &expected.plan)
-        {
-            stop.cancel();
-        }
-    });
+    let running = run_trial(
+        &options.runner,
+        admission,
+        trial,
+        move |(): &mut (), dir: &Path, event: &Event| {
+            // The rest of the run would only take time.
+            if let Event::Finding(finding) = event
+                && expected.matches(finding)
+                && is_network_path(dir, &expected.plan)
+            {
+                stop.cancel();
+            }
+        },
+    );
     let (outcome, ()) = running.await?;
     if let Some(leftovers) = format_leftovers(&outcome.leftovers) {
         ui.err(&leftovers);

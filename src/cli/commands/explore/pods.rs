@@ -11,6 +11,7 @@ use trialnet_run::backend::kubernetes_options;
 use trialnet_search::explore::{Limits, Store, list_programs};
 use trialnet_search::generate::{Base, Generator};
 
+use crate::commands::jobs::JobsArg;
 use crate::error::{CommandError, Result, UsageContext as _};
 
 /// The path of the base scenario in a pod.
@@ -23,6 +24,7 @@ pub(super) async fn explore(
     options: &RunOptions,
     store: &Store,
     limits: Limits,
+    jobs: JobsArg,
     count: usize,
     image: Option<String>,
 ) -> Result<()> {
@@ -33,9 +35,8 @@ pub(super) async fn explore(
     let base = generator.base();
     let files = read_files(base)?;
     let until = limits.deadline.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let Limits { jobs, shrink_runs, .. } = limits;
-    let args =
-        format!("explore {BASE} --dir /tmp/explore --jobs {jobs} --shrink-runs {shrink_runs} --worker-until {until}");
+    let shrink_runs = limits.shrink_runs;
+    let args = format!("explore {BASE} --dir /tmp/explore {jobs} --shrink-runs {shrink_runs} --worker-until {until}");
     let plans = generator.plans_of_all_versions();
     if image.is_none() {
         let Some(downloaded) = trialnet_run::download_binaries(&plans, &options.cancel).await else {

@@ -1,11 +1,7 @@
-//! Estimates whether a scenario's networks fit on this host. `cargo xtask bench node-cost` measures the inputs.
+//! Warns if a scenario's networks do not fit on this host.
 
-use trialnet_model::{Capability, Plan, Provider, ScenarioPlan};
-
-/// The kubelet's default `maxPods` of 110, less the pods of Kubernetes itself.
-const PODS_PER_KUBE_NODE: usize = 100;
-/// An estimate of a pod's memory apart from its node: the agent, the pause container and containerd's shim.
-const POD_MEMORY_MB: u64 = 10;
+use trialnet_model::{Capability, ScenarioPlan};
+use trialnet_run::scheduler::{Demand, PODS_PER_KUBE_NODE};
 
 /// The resources of a host.
 #[derive(Clone, Copy)]
@@ -27,22 +23,12 @@ impl Host {
 /// the scenario says otherwise.
 pub(super) fn check(plan: &ScenarioPlan, host: Host) -> Vec<String> {
     let in_pods = plan.backend().has(Capability::Pod);
-    let is_on_host = |plan: &&Plan| {
-        plan.network_has(Capability::StartedByRun) && !(in_pods && plan.kubernetes.provider == Some(Provider::Existing))
-    };
-    let (mut nodes, mut cpus, mut memory) = (0, 0.0, 0);
-    for Plan { network, .. } in plan.networks().iter().filter(is_on_host) {
-        let (cost, count) = (
-            trialnet_chains::chain_by_name(&network.chain).info().node_cost,
-            network.nodes.len(),
-        );
-        // With four validators, about a quarter of a node's work is handling their votes.
-        let validators = network.nodes.iter().filter(|node| node.power > 0).count();
-        let per_block = cost.cpu_per_block.0 as f64 * (0.75 + validators as f64 / 16.0);
-        nodes += count;
-        cpus += count as f64 * per_block / network.block_time.0 as f64;
-        memory += count as u64 * (cost.memory_mb + if in_pods { POD_MEMORY_MB } else { 0 });
-    }
+    let Demand {
+        nodes,
+        idle_cpus: cpus,
+        memory_mb: memory,
+        ..
+    } = Demand::of(plan);
     let mut warnings = Vec::new();
     if cpus > host.cpus as f64 {
         warnings.push(format!(

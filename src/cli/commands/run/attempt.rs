@@ -11,6 +11,7 @@ use trialnet_report::terminal::{Terminal, Verbosity};
 use trialnet_report::text::prefixed;
 use trialnet_report::ui::Ui;
 use trialnet_run::detached::{DEFAULT_LIFETIME, Detached, Detachment};
+use trialnet_run::scheduler::Slot;
 use trialnet_run::{Mode, RunOptions, RunOutcome, detached};
 use trialnet_scenario::LoadedScenario;
 use trialnet_tasks as tasks;
@@ -29,6 +30,8 @@ pub(super) struct QueuedRun {
     pub(super) file: PathBuf,
     pub(super) loaded: LoadedScenario,
     pub(super) retried: Vec<Attempt>,
+    /// The directory of the last attempt if other runs have starved that. The next attempt replaces it.
+    pub(super) starved_dir: Option<PathBuf>,
 }
 
 impl QueuedRun {
@@ -42,16 +45,23 @@ impl QueuedRun {
             file,
             loaded,
             retried: Vec::new(),
+            starved_dir: None,
         }
+    }
+
+    /// Whether the run has already had an attempt.
+    pub(super) const fn is_repeated(&self) -> bool {
+        !self.retried.is_empty() || self.starved_dir.is_some()
     }
 }
 
-/// Makes one attempt at a run, and shows its progress in the terminal and, with `--serve`, as a live report.
+/// Makes one attempt at a run, and shows its progress in the terminal and, with `--serve`, as a live report. A run
+/// of a suite has a `slot`.
 pub(super) async fn run_once(
     queued: QueuedRun,
     options: RunOptions,
     args: RunArgs,
-    is_in_suite: bool,
+    slot: Option<&Slot>,
     ui: Ui,
 ) -> Result<RunResult> {
     let QueuedRun {
@@ -59,6 +69,7 @@ pub(super) async fn run_once(
         file,
         loaded,
         retried,
+        ..
     } = queued;
     let mut shown_plan = secrets::mask_plan(&loaded.plan);
     for network in shown_plan.networks_mut() {
@@ -66,6 +77,7 @@ pub(super) async fn run_once(
     }
     shown_plan.rename(&name);
     let is_verbose = args.verbose;
+    let is_in_suite = slot.is_some();
     let mut terminal = Terminal::new(
         &ui,
         &shown_plan,
@@ -86,6 +98,9 @@ pub(super) async fn run_once(
     });
     let show = |run_dir: &Path, event: &Event| {
         note_event(run_dir);
+        if let Some(slot) = slot {
+            slot.observe(event);
+        }
         terminal.event(run_dir, event);
     };
     let archives: Vec<_> = loaded

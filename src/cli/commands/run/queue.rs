@@ -1,106 +1,247 @@
 //! Starts the runs of a suite, with their repetitions and retries.
 
-use std::collections::VecDeque;
+use std::num::NonZeroUsize;
 use std::panic::AssertUnwindSafe;
 
-use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 use trialnet_report::exit;
 use trialnet_report::run_dir::RunDirAllocator;
-use trialnet_report::suite::{NotRun, Suite};
+use trialnet_report::suite::{NotRun, RunResult, Suite};
 use trialnet_report::ui::Ui;
 use trialnet_run::RunOptions;
+use trialnet_run::scheduler::{Demand, Scheduler, Slot};
 use trialnet_scenario::Diagnostics;
 
 use super::attempt::{QueuedRun, run_once};
-use super::{RunArgs, publish_result};
+use super::{Hold, RunArgs, publish_result};
 use crate::commands::scenarios::{FileRun, print_diagnostics};
-use crate::error::CommandError;
+use crate::error::{CommandError, Result};
+
+/// The runs of a suite that have no result yet.
+struct Queue<'a> {
+    args: &'a RunArgs,
+    runs: &'a [FileRun],
+    options: &'a RunOptions,
+    suite: &'a mut Suite,
+    ui: &'a Ui,
+    scheduler: Scheduler,
+    run_dirs: RunDirAllocator,
+    /// The runs that wait for the scheduler. Each resolves with its slot, or without one once `closed` is cancelled.
+    waiting: FuturesUnordered<BoxFuture<'static, (QueuedRun, Option<Slot>)>>,
+    running: JoinSet<Ended>,
+    /// Cancelled when no further run may start, except those that have been promised another attempt.
+    closed: CancellationToken,
+    /// The number of repetitions that have been queued.
+    repetition: usize,
+    /// Whether the latest repetition has only been queued ahead: none of its runs has started.
+    is_queued_ahead: bool,
+    /// The number of the last repetition.
+    last_repetition: usize,
+    worst: u8,
+}
+
+/// An attempt that has ended. It keeps its slot until its result is known, because that may close the queue.
+struct Ended {
+    queued: QueuedRun,
+    slot: Slot,
+    result: Result<RunResult>,
+}
 
 /// Runs `runs` with their repetitions and retries, and prints a line for each. Returns the worst exit code.
 pub(super) async fn run_all(args: &RunArgs, runs: &[FileRun], options: &RunOptions, suite: &mut Suite, ui: &Ui) -> u8 {
-    let mut times = args.repetitions();
-    let mut run_dirs = RunDirAllocator::new(&suite.dir);
-    let total = runs.len().checked_mul(times).filter(|_| times < usize::MAX);
-    let number = (times > 1).then_some(1);
-    let mut waiting: VecDeque<_> = runs
-        .iter()
-        .map(|run| QueuedRun::new(run.clone(), runs, number))
-        .collect();
-    let (mut repetition, mut worst, mut running) = (1, exit::PASSED, JoinSet::new());
-    let is_cancelled = || options.cancel.stop.is_cancelled();
+    let mut queue = Queue {
+        args,
+        runs,
+        options,
+        ui,
+        scheduler: Scheduler::new(args.jobs.max(), options.cluster.clone()),
+        run_dirs: RunDirAllocator::new(&suite.dir),
+        suite,
+        waiting: FuturesUnordered::new(),
+        running: JoinSet::new(),
+        closed: options.cancel.stop.child_token(),
+        repetition: 1,
+        is_queued_ahead: false,
+        last_repetition: args.repetitions(),
+        worst: exit::PASSED,
+    };
+    queue.add_repetition(runs.to_vec());
     loop {
-        let stop = is_cancelled() || ((args.fail_fast || args.until_fail) && worst != exit::PASSED);
-        while running.len() < args.jobs.get() {
-            if waiting.is_empty() && repetition < times && !stop {
-                repetition += 1;
-                let reloaded = runs
-                    .iter()
-                    .map(|run| Ok(QueuedRun::new(reload(run, args)?, runs, Some(repetition))));
-                match reloaded.collect() {
-                    Ok(reloaded) => waiting = reloaded,
-                    Err(diagnostics) => {
-                        print_diagnostics(&diagnostics, ui);
-                        let (name, error) = (format!("repetition {repetition}"), Some(diagnostics.summary()));
-                        suite.not_run.push(NotRun { name, error });
-                        (worst, times) = (exit::worst([worst, exit::SCENARIO_INVALID]), repetition);
-                    }
-                }
-            }
-            // A run that has been promised a retry gets it.
-            let Some(queued) = waiting.pop_front_if(|queued| !stop || !queued.retried.is_empty()) else {
-                break;
-            };
-            let run_dir = Some(run_dirs.allocate(queued.loaded.plan.name()));
-            let options = RunOptions {
-                run_dir,
-                ..options.clone()
-            };
-            let attempt = Box::pin(run_once(queued.clone(), options, args.clone(), true, ui.clone()));
-            let panicked = |_| Err(CommandError::new(exit::INTERNAL_ERROR, "the run has panicked"));
-            running.spawn(async move {
-                (
-                    AssertUnwindSafe(attempt).catch_unwind().await.unwrap_or_else(panicked),
-                    queued,
-                )
-            });
+        if queue.waiting.is_empty() {
+            queue.add_next_repetition();
         }
-        let exit_code = match running.join_next().await {
-            None => break,
-            Some(Err(_panic)) => exit::INTERNAL_ERROR,
-            Some(Ok((Err(error), queued))) => {
-                let (name, message) = (queued.name, Some(error.to_string()));
-                suite.not_run.push(NotRun { name, error: message });
-                error.print(ui)
+        tokio::select! {
+            biased;
+            Some(ended) = queue.running.join_next() => match ended {
+                Ok(ended) => queue.conclude(ended),
+                Err(_panic) => queue.count_exit_code(exit::INTERNAL_ERROR),
+            },
+            Some((queued, slot)) = queue.waiting.next() => match slot {
+                Some(slot) => queue.start(queued, slot),
+                None => queue.leave_out(queued),
+            },
+            else => break,
+        }
+    }
+    if queue.is_interrupted() && queue.repetition < queue.last_repetition {
+        queue.count_exit_code(exit::INTERRUPTED);
+    }
+    queue.worst
+}
+
+impl Queue<'_> {
+    fn is_interrupted(&self) -> bool {
+        self.options.cancel.stop.is_cancelled()
+    }
+
+    fn count_exit_code(&mut self, exit_code: u8) {
+        self.worst = exit::worst([self.worst, exit_code]);
+        if self.worst != exit::PASSED && (self.args.fail_fast || self.args.until_fail) {
+            self.closed.cancel();
+        }
+    }
+
+    /// Queues the runs again with new seeds, if a repetition is left.
+    fn add_next_repetition(&mut self) {
+        if self.closed.is_cancelled() || self.repetition >= self.last_repetition || self.runs.is_empty() {
+            return;
+        }
+        self.repetition += 1;
+        self.is_queued_ahead = true;
+        match self.runs.iter().map(|run| reload(run, self.args)).collect() {
+            Ok(runs) => self.add_repetition(runs),
+            Err(diagnostics) => {
+                print_diagnostics(&diagnostics, self.ui);
+                self.suite.not_run.push(NotRun {
+                    name: format!("repetition {}", self.repetition),
+                    error: Some(diagnostics.summary()),
+                });
+                self.last_repetition = self.repetition;
+                self.count_exit_code(exit::SCENARIO_INVALID);
             }
-            Some(Ok((Ok(result), mut queued))) => {
-                let (exit_code, position) = (
-                    exit::for_outcome(&result.plan, &result.last.report),
-                    format_position(suite, total),
-                );
-                if exit::is_retryable(exit_code) && result.retried.len() < args.retries && !is_cancelled() {
-                    ui.out(&result.format_retry_line(&position, ui.width()));
-                    queued.retried.push(result.last);
-                    waiting.push_front(queued);
-                    continue;
-                }
-                ui.out(&result.format_line(&position, ui.width()));
-                publish_result(args, &result, ui);
-                suite.results.push(result);
-                exit_code
+        }
+    }
+
+    fn add_repetition(&mut self, mut runs: Vec<FileRun>) {
+        // One run at a time gains nothing from another order.
+        if self.args.jobs.max() != Some(NonZeroUsize::MIN) {
+            runs.sort_by_cached_key(|(_, run)| Demand::of(&run.plan).start_order());
+        }
+        let number = (self.args.repetitions() > 1).then_some(self.repetition);
+        for run in runs {
+            self.add(QueuedRun::new(run, self.runs, number));
+        }
+    }
+
+    fn add(&mut self, queued: QueuedRun) {
+        let mut demand = Demand::of(&queued.loaded.plan);
+        if let Some(port) = self.args.serve.filter(|port| *port != 0) {
+            demand.claim_port(port);
+        }
+        if queued.starved_dir.is_some() {
+            demand.require_host_alone();
+        }
+        let closed = if queued.is_repeated() {
+            self.options.cancel.stop.clone()
+        } else {
+            self.closed.clone()
+        };
+        let scheduler = self.scheduler.clone();
+        self.waiting.push(Box::pin(async move {
+            let slot = tokio::select! {
+                biased;
+                () = closed.cancelled() => None,
+                slot = scheduler.admit(&queued.loaded.plan, demand) => Some(slot),
+            };
+            (queued, slot)
+        }));
+    }
+
+    fn start(&mut self, queued: QueuedRun, slot: Slot) {
+        self.is_queued_ahead &= queued.is_repeated();
+        let run_dir = match &queued.starved_dir {
+            Some(dir) if fs_err::remove_dir_all(dir).is_ok() => dir.clone(),
+            _ => self.run_dirs.allocate(queued.loaded.plan.name()),
+        };
+        let options = RunOptions {
+            run_dir: Some(run_dir),
+            ..self.options.clone()
+        };
+        let args = self.args.clone();
+        let ui = self.ui.clone();
+        self.running.spawn(async move {
+            let attempt = Box::pin(run_once(queued.clone(), options, args, Some(&slot), ui));
+            let result = match AssertUnwindSafe(attempt).catch_unwind().await {
+                Ok(result) => result,
+                Err(_) => Err(CommandError::new(exit::INTERNAL_ERROR, "the run has panicked")),
+            };
+            Ended { queued, slot, result }
+        });
+    }
+
+    /// Records that the suite has ended before the turn of a run.
+    fn leave_out(&mut self, queued: QueuedRun) {
+        if self.is_interrupted() {
+            self.count_exit_code(exit::INTERRUPTED);
+        }
+        if self.is_queued_ahead && !queued.is_repeated() {
+            return;
+        }
+        self.suite.not_run.push(NotRun {
+            name: queued.name,
+            error: None,
+        });
+    }
+
+    /// Queues another attempt, or prints and stores the result.
+    fn conclude(&mut self, ended: Ended) {
+        let Ended {
+            mut queued,
+            slot,
+            result,
+        } = ended;
+        let result = match result {
+            Ok(result) => result,
+            Err(error) => {
+                self.suite.not_run.push(NotRun {
+                    name: queued.name,
+                    error: Some(error.to_string()),
+                });
+                return self.count_exit_code(error.print(self.ui));
             }
         };
-        worst = exit::worst([worst, exit_code]);
+        let exit_code = exit::for_outcome(&result.plan, &result.last.report);
+        let position = format_position(self.suite, self.count_runs());
+        // A held network still uses its run directory.
+        let may_repeat = !self.is_interrupted() && self.args.hold == Hold::Never;
+        if may_repeat && slot.was_starved(&result.plan, &result.last.report) {
+            self.ui.out(&result.format_starved_line(&position, self.ui.width()));
+            queued.starved_dir = Some(result.last.dir);
+            return self.add(queued);
+        }
+        if may_repeat && exit::is_retryable(exit_code) && result.retried.len() < self.args.retries {
+            self.ui.out(&result.format_retry_line(&position, self.ui.width()));
+            queued.starved_dir = None;
+            queued.retried.push(result.last);
+            return self.add(queued);
+        }
+        self.ui.out(&result.format_line(&position, self.ui.width()));
+        publish_result(self.args, &result, self.ui);
+        self.suite.results.push(result);
+        self.count_exit_code(exit_code);
     }
-    if is_cancelled() && (!waiting.is_empty() || repetition < times) {
-        worst = exit::worst([worst, exit::INTERRUPTED]);
+
+    /// Returns the number of runs with all repetitions; `None` if they repeat until one fails.
+    fn count_runs(&self) -> Option<usize> {
+        match self.args.repetitions() {
+            usize::MAX => None,
+            times => self.runs.len().checked_mul(times),
+        }
     }
-    suite.not_run.extend(
-        waiting
-            .into_iter()
-            .map(|QueuedRun { name, .. }| NotRun { name, error: None }),
-    );
-    worst
 }
 
 /// Formats the counter of the next result, such as ` 3/12`. `total` is `None` if the runs repeat until one fails.
