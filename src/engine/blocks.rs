@@ -14,7 +14,7 @@ use trialnet_model::Ms;
 use trialnet_model::error::Context as _;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure};
-use trialnet_model::{Load, NodeName, Plan, Start};
+use trialnet_model::{Capability, Load, NodeName, Plan, Start};
 use trialnet_rpc::{Rpc, RpcError};
 use trialnet_tasks::join_all;
 
@@ -45,7 +45,11 @@ pub(crate) async fn mine_first_block(network: &Network, height: u64) -> Result<(
 
 /// Waits until the nodes have executed a block that is newer than their start. The judge reports a chain that stalls.
 pub(crate) async fn warm_up(network: &Network) {
-    let first = network.quorum_height().await;
+    // Nodes that start without data have executed every block that they report.
+    let data = &network.plan.network.data;
+    let is_new =
+        network.plan.network_has(Capability::StartedByRun) && data.from.is_none() && data.directories.is_empty();
+    let first = if is_new { 0 } else { network.quorum_height().await };
     let nodes = network
         .plan
         .network
