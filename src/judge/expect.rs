@@ -28,7 +28,6 @@ use trialnet_model::verdict::Class;
 use trialnet_model::{Action, Condition, Ms, Window};
 
 use crate::check::{Check, CheckId};
-use crate::declared_quorum::expects_no_quorum;
 use crate::draft::DraftFinding;
 use crate::excuses::Excuse;
 use crate::expect::attempts::Attempts;
@@ -42,6 +41,7 @@ use crate::expect::window::Evaluator;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, whole_network};
 use crate::view::View;
+use crate::view::declared_quorum::expects_no_quorum;
 
 /// The current outcome of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,6 @@ mod check;
 mod checks;
 mod condition_state;
 mod declared_failures;
-mod declared_quorum;
 mod draft;
 mod effects;
 mod excuses;

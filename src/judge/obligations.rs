@@ -7,11 +7,11 @@ use trialnet_model::verdict::{CheckReport, Class, ExemptionReport, ObligationRep
 use trialnet_model::{Invariant, Ms};
 
 use crate::check::CheckId;
-use crate::declared_quorum::describe_waiver;
 use crate::draft::DraftFinding;
 use crate::findings::FindingEntry;
 use crate::ledger::{Ledger, Subject, Tally};
 use crate::view::View;
+use crate::view::declared_quorum::describe_waiver;
 use crate::view::exemptions::Exemption;
 use crate::view::nodes::NodeId;
 

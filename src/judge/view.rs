@@ -17,6 +17,7 @@ mod catch_up;
 mod chain;
 pub(crate) mod change;
 mod chaos_budget;
+pub(crate) mod declared_quorum;
 mod demand;
 mod double_signs;
 pub(crate) mod exemptions;

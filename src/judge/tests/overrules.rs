@@ -4,7 +4,7 @@ use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 use trialnet_model::record::MembershipState;
 
 use super::*;
-use crate::declared_quorum::find_declared_quorum;
+use crate::view::declared_quorum::find_declared_quorum;
 
 const HELD: FaultDuration = FaultDuration::UntilHealed;
 

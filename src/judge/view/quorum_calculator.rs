@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness};
 use trialnet_model::{Capability, Ms, quorum};
 
-use crate::declared_quorum::{find_declared_halt, find_declared_quorum};
 use crate::effects::{Side, block_time_under_delay, grant_quorum, sides};
 use crate::view::chain::Chain;
+use crate::view::declared_quorum::{find_declared_halt, find_declared_quorum};
 use crate::view::faults::{FaultId, Faults};
 use crate::view::membership::Memberships;
 use crate::view::nodes::{NodeId, Nodes, peers_of, to_node_ids};

@@ -74,12 +74,10 @@ async fn fill(scheduler: &Scheduler, plan: &ScenarioPlan) -> Vec<Slot> {
 #[tokio::test(start_paused = true)]
 async fn the_estimates_the_measurements_and_the_cap_each_limit_the_runs() {
     let heavy = "[load]\nrate = 300\n[[steps]]\nwait = '1s'";
-    let stress = "[[steps]]\nstress = { nodes = 'validator-0', cpu = 1, for = '2s' }";
     for (max_jobs, more, cpus, memory_mb, expected) in [
         (0, "", 2.0, 8000, 10),
         (3, "", 2.0, 8000, 3),
         (0, heavy, 2.0, 8000, 2),
-        (0, stress, 2.0, 8000, 1),
         (0, "", 0.2, 8000, 1),
         (0, "", 2.0, 100, 1),
     ] {
@@ -202,6 +200,13 @@ async fn only_a_run_without_a_result_that_had_neighbors_was_starved() {
             assert_eq!(slot.was_starved(&plan, &report), expected, "{}", report.verdict);
         }
     }
+}
+
+#[test]
+fn a_stress_fault_adds_its_threads_and_its_memory() {
+    let step = "[[steps]]\nstress = { nodes = 'validator-0', cpu = 2, memory = '64Mi', for = '2s' }";
+    let demand = Demand::of(&plan_on(BackendKind::Kubernetes, step));
+    assert_eq!((demand.load_cpus, demand.stress_memory_mb), (2.0, 64));
 }
 
 #[test]
