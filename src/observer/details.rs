@@ -32,11 +32,16 @@ const HISTORY: u64 = 1000;
 const STATE_BUDGET: u64 = 100;
 /// The same limit for one node, so that its headers do not wait for long.
 const MAX_STATES_PER_NODE: u64 = 25;
+/// The fewest states that a poll may read from one node.
+const MIN_STATES_PER_NODE: u64 = 2;
 
 pub(crate) struct Details {
     recorder: QueryRecorder,
-    /// The most application states that are read per second.
+    /// The most application states that are read in one poll.
     state_budget: u64,
+    /// The time between two polls of the states.
+    state_interval: Duration,
+    states_due: Instant,
     /// When a search for the header after an absent one last found none.
     failed_search: Option<Instant>,
     rpc: Rpc,
@@ -66,7 +71,10 @@ impl Details {
     pub(crate) fn new(recorder: QueryRecorder, rpc: Rpc, config: Arc<Config>, nodes: u64) -> Self {
         Self {
             recorder,
-            state_budget: (STATE_BUDGET / nodes).clamp(2, MAX_STATES_PER_NODE),
+            state_budget: (STATE_BUDGET / nodes).clamp(MIN_STATES_PER_NODE, MAX_STATES_PER_NODE),
+            // A large network stays within the budget by polling less often.
+            state_interval: Duration::from_secs(MIN_STATES_PER_NODE * nodes / STATE_BUDGET),
+            states_due: Instant::now(),
             failed_search: None,
             rpc,
             first: config.initial_height,
@@ -136,7 +144,9 @@ impl Details {
             self.poll_headers(view).await?;
         }
         self.poll_latest_state(view).await?;
-        if slow_due {
+        if slow_due && Instant::now() >= self.states_due {
+            // The timer of the polls must not be just too early for the next one.
+            self.states_due = Instant::now() + self.state_interval.saturating_sub(SLOW_INTERVAL);
             self.poll_states(view).await?;
         }
         Ok(())

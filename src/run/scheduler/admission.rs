@@ -99,7 +99,10 @@ impl Tenants {
             return true;
         }
         let reserve = CPU_RESERVE * cores;
-        estimated + reserve <= cores && unmeasured + reserve <= spare.cpus
+        let yielding: f64 = self.in_stage(Stage::Running).map(|run| run.yielding_cpus).sum();
+        // However many nodes are read without pause, they must share a part of the host.
+        let available = spare.cpus + yielding.min(cores / 2.0);
+        estimated + reserve <= cores && unmeasured + reserve <= available
     }
 
     fn has_memory(&self, demand: &Demand, spare: Spare) -> bool {

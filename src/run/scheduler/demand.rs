@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use trialnet_model::plan::inputs::Difference;
 use trialnet_model::series::{BuiltinSeries, Series, Unit};
 use trialnet_model::{Action, Capability, Condition, Disruption, Ms, Plan, Provider, ScenarioPlan, Step};
 use trialnet_scenario::quorum_analysis::estimate_run_length;
@@ -25,6 +26,8 @@ pub struct Demand {
     pub memory_mb: u64,
     /// The CPU cores that the loads and the `stress` faults add to them.
     pub(super) load_cpus: f64,
+    /// The CPU cores that reads without pause use if they are idle, and give up to other runs.
+    pub(super) yielding_cpus: f64,
     /// The memory that the `stress` faults hold.
     pub(super) stress_memory_mb: u64,
     /// The CPU cores for polling all nodes.
@@ -125,6 +128,7 @@ impl Demand {
         self.idle_cpus += count as f64 * block_cpu_ms * vote_factor / network.block_time.0 as f64;
         self.load_cpus += count as f64 * highest_rate(plan) * block_cpu_ms / TXS_PER_BLOCK_COST / 1000.0;
         self.memory_mb += count as u64 * (cost.memory_mb + if in_pods { POD_MEMORY_MB } else { 0 });
+        self.yielding_cpus += network.differing_nodes(Difference::Reads).count() as f64;
         self.add_stress(plan);
     }
 

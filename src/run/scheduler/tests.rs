@@ -89,6 +89,17 @@ async fn the_estimates_the_measurements_and_the_cap_each_limit_the_runs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reads_without_pause_leave_room_for_other_runs() {
+    for (more, expected) in [("differing = ['reads']", true), ("", false)] {
+        let (scheduler, host) = scheduler(0);
+        lock(&host.0).cpus = 0.0;
+        let first = try_admit(&scheduler, &plan(more)).await.unwrap();
+        first.observe(&event(Record::Ready));
+        assert_eq!(try_admit(&scheduler, &plan("")).await.is_some(), expected, "{more}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_network_per_core_starts_at_a_time() {
     let (scheduler, _) = scheduler(0);
     let plan = plan("");
