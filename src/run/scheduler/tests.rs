@@ -215,8 +215,9 @@ async fn only_a_run_without_a_result_that_had_neighbors_was_starved() {
 
 #[test]
 fn a_stress_fault_adds_its_threads_and_its_memory() {
-    let step = "[[steps]]\nstress = { nodes = 'validator-0', cpu = 2, memory = '64Mi', for = '2s' }";
-    let demand = Demand::of(&plan_on(BackendKind::Kubernetes, step));
+    let more = "groups.full = { count = 1, resources.memory_limit = '512Mi' }\n\
+        [[steps]]\nstress = { nodes = 'full-0', cpu = 2, memory = '64Mi', for = '2s' }";
+    let demand = Demand::of(&plan_on(BackendKind::Kubernetes, more));
     assert_eq!((demand.load_cpus, demand.stress_memory_mb), (2.0, 64));
 }
 
