@@ -331,6 +331,11 @@ const FILTERS: &[(&str, &str)] = &[
         r"exempt\s+for\s+\S+\s+of\s+\S+\s+\(kill\s+",
         "exempt for TIME of TIME (kill ",
     ),
+    // The states end a block below the headers, unless the last step has ended just after a block.
+    (
+        r"hash-change, coverage(: .*\n) +app-state: 4 of 4 nodes, .*\n",
+        "hash-change, app-state, coverage$1",
+    ),
     // Checks share a line only if their exemptions, which differ by milliseconds, are rounded alike.
     (r"minority(: .*\n(?:.*\n)*?) +restarts: .*\n", "minority, restarts$1"),
     (r"(?m)^(  faults .*)\n {13}", "$1 "),
