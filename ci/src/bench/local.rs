@@ -13,7 +13,9 @@ use super::{
 };
 
 pub(super) fn bench_devnode_start(repeats: usize, results: &mut Results) -> Result<(), String> {
-    let runs = (0..repeats).map(|_| measure(&devnode_scenario(10, 90, "500ms"), LOCAL));
+    // At five blocks a second, 100 nodes need more than two CPUs.
+    let text = devnode_scenario(10, 90, "500ms").replace("200ms", "500ms");
+    let runs = (0..repeats).map(|_| measure(&text, LOCAL));
     let runs = runs.collect::<Result<Vec<_>, _>>()?;
     let (start, teardown) = (
         median(runs.iter().map(|run| run.height_3)),

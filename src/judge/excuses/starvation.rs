@@ -212,6 +212,10 @@ fn keeps_pace(view: &View, node: NodeId, since: Ms) -> bool {
     if polls.rpc_failure().is_some() || height.saturating_sub(polls.max_height()) > plan.invariants.max_lag {
         return false;
     }
+    // A node may call itself syncing as soon as it is two blocks behind.
+    if polls.last().is_some_and(|last| last.catching_up) {
+        return false;
+    }
     // Slots follow the clock, so starved validators still build blocks while their votes are too late to count.
     if let Some(epoch) = plan.network.epoch()
         && view.run.now().since(view.chain.finalized_grew()) > epoch

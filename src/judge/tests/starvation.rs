@@ -50,6 +50,20 @@ fn a_stall_that_outlasts_the_starvation_is_a_failure() {
 }
 
 #[test]
+fn a_starved_node_that_keeps_syncing_near_the_tip_is_inconclusive() {
+    for (starved, code, class) in [
+        (3, "evidence/starved", Class::Inconclusive),
+        (0, "liveness/not-recovered", Class::LivenessFailed),
+    ] {
+        let mut sim = Sim::up(&plan(4));
+        sim.syncing = Some(3);
+        sim.push(Record::Phase(Phase::Settling));
+        starve(&mut sim, &[starved], 7);
+        assert_only_finding(&sim.tear_down(), code, class, Some(3));
+    }
+}
+
+#[test]
 fn starvation_alone_is_not_a_finding() {
     let mut sim = Sim::up(&plan(4));
     starve(&mut sim, &[0], 5);
