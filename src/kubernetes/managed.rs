@@ -51,6 +51,7 @@ use crate::lifecycle::rescue::{Rescue, RescuedPod};
 use crate::objects::images::ComponentImages;
 use crate::objects::relay::{self, ExposedCluster};
 use crate::objects::{self, Image, Manifest, ReservedKubeNodes, network_policy, observer};
+use crate::persistence::replaces_pods;
 use crate::run::{Environment, KubernetesOptions, Run, RunPods};
 
 /// The backend that deploys a network as StatefulSets. Clones share their state.
@@ -327,6 +328,11 @@ impl Deployer for Kubernetes {
     fn prepare_sent_step<'a>(&'a self, initial: &'a Plan, plan: &'a Plan) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let (run, env) = (&self.0.run, self.environment().await?);
+            if env.omits_claims() && replaces_pods(plan) {
+                let message = "the step would replace a pod, and the nodes of this run keep their data in their pods";
+                let help = "start the network with `trialnet up`, or add an empty `[prepare]` to the scenario";
+                return Err(InfraError::new(InfraCode::Unsupported, message).with_help(help));
+            }
             let requirements = plan.agent_requirements();
             if requirements != initial.agent_requirements() {
                 let pods = run.pods().expect("`apply` has succeeded");

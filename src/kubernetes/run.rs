@@ -62,6 +62,8 @@ pub struct KubernetesOptions {
     pub created_cluster: CreatedCluster,
     /// Where nodes keep their data, which decides whether it survives the deletion of a pod.
     pub persistence: Persistence,
+    /// The result of [`needs_claims`](crate::needs_claims).
+    pub needs_claims: bool,
     /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
     pub fault_lease: Ms,
     /// Timeout for the network to start, and for an upgraded node to start again (`timeouts.start`).
@@ -332,6 +334,13 @@ impl Drop for Run {
 }
 
 impl Environment {
+    /// Whether the nodes keep their data in an `emptyDir`, although it must survive their processes. Only a local
+    /// cluster is known to have the disk space for that, and to leave the pods alone.
+    pub(crate) fn omits_claims(&self) -> bool {
+        let is_own_cluster = self.cluster.provider != Provider::Existing && !self.scope.is_shared();
+        self.options.persistence == Persistence::Volume && !self.options.needs_claims && is_own_cluster
+    }
+
     /// Builds and loads the images for the node `specs`, and for the `later` specs that upgrades will switch to. The
     /// first call meanwhile creates the run's lease and namespace.
     ///
@@ -360,7 +369,10 @@ impl Environment {
             scope: self.scope.clone(),
             lease_uid: None,
             settings: own.settings,
-            persistence: own.persistence,
+            persistence: match self.omits_claims() {
+                true => Persistence::Ephemeral,
+                false => own.persistence,
+            },
             fault_lease: own.fault_lease,
             arch: built.required_arch(),
             own_image: built.agent.clone(),

@@ -97,6 +97,7 @@ pub fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, options: &R
         flags: options.cluster.clone(),
         created_cluster: CreatedCluster::default(),
         persistence: plan.network.persistence,
+        needs_claims: needs_claims(plan),
         fault_lease: lease(),
         start: plan.timeouts.start,
         voting: voting.unwrap_or_default(),
@@ -108,6 +109,11 @@ pub fn kubernetes_options(plan: &Plan, run_id: &str, run_dir: &Path, options: &R
         fuse_nodes: plan.fuse_nodes(),
         outages: plan.has_cluster_outage(),
     }
+}
+
+fn needs_claims(plan: &Plan) -> bool {
+    let chain = trialnet_chains::chain_by_name(&plan.network.chain);
+    trialnet_kubernetes::needs_claims(plan, &chain.definition(&plan.network))
 }
 
 /// Returns the features with permissions of their own that a plan uses. A step that is sent later may need others.
@@ -235,6 +241,27 @@ mod tests {
         let none = "persistence = 'ephemeral'\n[backend.kubernetes]\nisolation = 'none'\ndisruption_budget = false";
         assert_eq!(features(none), []);
         assert!(features("[[steps]]\nkill = { nodes = 'validator-0', method = 'evict' }").contains(&Feature::Eviction));
+    }
+
+    #[test]
+    fn only_data_that_may_outlast_a_pod_needs_claims() {
+        for (rest, expected) in [
+            ("", false),
+            ("[[steps]]\nkill = { nodes = 'validator-0', for = '1s' }", false),
+            ("[[steps]]\nisolate = { nodes = 'validator-0', for = '1s' }", false),
+            ("[[steps]]\nkill = { nodes = 'validator-0', method = 'delete' }", true),
+            ("[[steps]]\nupgrade = { to = '0.38.26' }", true),
+            ("[[steps]]\npower_loss = { nodes = 'validator-0', for = '1s' }", true),
+            ("[[steps]]\nrun = { command = 'true' }", true),
+            ("keys = 'in-place'", true),
+            ("[prepare]", true),
+            ("[backend.kubernetes]\nstorage = '2Gi'", true),
+        ] {
+            let options = crate::load::validation_options(BackendKind::Kubernetes, Some(1));
+            let text = format!("[network]\nchain = 'cometbft'\nvalidators = 4\n{rest}");
+            let runs = trialnet_scenario::load_all_text("test.toml", &text, &options).unwrap();
+            assert_eq!(needs_claims(runs[0].plan.first()), expected, "{rest}");
+        }
     }
 
     #[test]

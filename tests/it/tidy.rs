@@ -147,6 +147,7 @@ const KUBERNETES_LAYERS: [&[&str]; 10] = [
         "container_engine",
         "kubeconfig",
         "local_cluster",
+        "persistence",
         "provider",
         "recent",
     ],

@@ -52,6 +52,7 @@ fn options(dir: &tempfile::TempDir) -> KubernetesOptions {
         flags: Flags::default(),
         created_cluster: trialnet_kubernetes::CreatedCluster::default(),
         persistence: Persistence::Ephemeral,
+        needs_claims: false,
         // Longer than the first half of the test. The second half waits for the lease to expire.
         fault_lease: Ms::secs(30),
         start: Ms::secs(120),
