@@ -226,8 +226,8 @@ impl LiveRun {
         }
         if state == StepState::Failed {
             self.script().mark_failed(number, has_begun);
+            self.write_replay();
         }
-        self.write_replay();
         Ok(StepResult {
             id: draft.step.step.id,
             state,

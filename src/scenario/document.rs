@@ -267,10 +267,15 @@ impl fmt::Display for Document {
         }
         writeln!(f, "{}", self.tables.to_string().trim_end())?;
         for keys in &self.added_steps {
-            write!(f, "\n[[steps]]\n{}\n", keys.to_string().trim())?;
+            f.write_str(&format_step(keys))?;
         }
         Ok(())
     }
+}
+
+/// Returns the text that appends a step with these `keys` to a scenario.
+pub(crate) fn format_step(keys: &Table) -> String {
+    format!("\n[[steps]]\n{}\n", keys.to_string().trim())
 }
 
 /// Returns the path of a key of `[network]`, such as `version`, for the network of `plan`.

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml_edit::Table;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::normalize;
 use trialnet_model::plan::sent::SentStep;
@@ -50,7 +51,7 @@ pub fn to_session(
     for plan in loaded.plan.networks() {
         settings.prepare_session(plan, extra);
     }
-    settings.join(&[]).load(SCENARIO_NAME, options)
+    settings.join(Vec::new()).load(SCENARIO_NAME, options)
 }
 
 /// The moment at which a step is sent.
@@ -83,10 +84,16 @@ pub struct Draft {
 struct Entry {
     text: StepText,
     planned_steps: usize,
-    is_replayed: bool,
-    has_failed: bool,
+    /// The step in the replay, which is written again after every step; `None` if it is not replayed.
+    section: Option<String>,
     /// Whether the step has failed before its action, so that later steps must not count on its effect.
     was_skipped: bool,
+}
+
+/// A step of a script, by where it comes from.
+enum Origin<'a> {
+    File(&'a StepText),
+    Sent(&'a Entry),
 }
 
 /// The scenario of a run in progress.
@@ -160,11 +167,14 @@ impl Script {
 
         // The quorum analysis of a step that has begun must not block the later ones.
         let begun = self.begun_steps(position);
-        let mut earlier: Vec<_> = begun.iter().map(StepText::without_quorum_errors).collect();
-        earlier.extend(texts.clone());
+        let mut earlier: Vec<_> = begun
+            .into_iter()
+            .map(StepText::to_table_without_quorum_errors)
+            .collect();
+        earlier.extend(texts.iter().map(StepText::to_table));
         let index = earlier.len();
         let compiled = self
-            .compile_after(&earlier, &text, options)
+            .compile_after(earlier, &text, options)
             .map_err(|errors| quote_step(&errors, text.body()))?;
 
         let mut networks = compiled.plans[0].networks().iter().enumerate();
@@ -191,7 +201,7 @@ impl Script {
     }
 
     /// Validates the scenario that has the `earlier` steps and then `step`, whose text is a source file of its own.
-    fn compile_after(&self, earlier: &[StepText], step: &StepText, options: &Options) -> Result<Compiled, Diagnostics> {
+    fn compile_after(&self, earlier: Vec<Table>, step: &StepText, options: &Options) -> Result<Compiled, Diagnostics> {
         let mut document = self.settings.with_run_timeout(MAX_RUN_TIME).join(earlier);
         document.push_step_keys(step.added_keys().clone());
         let source = document.source(SCENARIO_NAME);
@@ -205,13 +215,16 @@ impl Script {
     pub fn commit(&mut self, draft: Draft, is_replayed: bool) -> usize {
         self.plans[draft.network].add_step(&draft.step);
         for text in draft.texts {
-            let omitted = self.sent.iter().filter(|entry| !entry.is_replayed);
+            let omitted = self.sent.iter().filter(|entry| entry.section.is_none());
             let needs_omitted = omitted.filter_map(|entry| entry.text.id()).any(|id| text.refers_to(id));
+            let mut section = None;
+            if is_replayed && !needs_omitted {
+                section = Some(text.to_section());
+            }
             self.sent.push(Entry {
                 text,
                 planned_steps: draft.planned_steps,
-                is_replayed: is_replayed && !needs_omitted,
-                has_failed: false,
+                section,
                 was_skipped: false,
             });
         }
@@ -220,8 +233,13 @@ impl Script {
 
     /// Notes that the sent step with this number has failed: in its action if it `has_begun`, and else in its `when`.
     pub fn mark_failed(&mut self, number: usize, has_begun: bool) {
-        self.sent[number].has_failed = true;
-        self.sent[number].was_skipped = !has_begun;
+        let entry = &mut self.sent[number];
+        entry.was_skipped = !has_begun;
+        if let Some(section) = &mut entry.section {
+            let mut text = entry.text.clone();
+            text.continue_on_failure();
+            *section = text.to_section();
+        }
     }
 
     /// Returns the text of a scenario that replays the run, which has lasted for `elapsed`. The scenario continues for
@@ -229,35 +247,41 @@ impl Script {
     #[must_use]
     pub fn replay(&self, elapsed: Ms, tail: Ms) -> String {
         let limit = self.plans[0].timeouts.run + Ms::secs((elapsed + tail).0 / 1000);
-        let mut steps = self.merge_steps(self.planned.len(), |entry| {
-            let mut text = entry.text.clone();
-            if entry.has_failed {
-                text.continue_on_failure();
-            }
-            entry.is_replayed.then_some(text)
-        });
-        if tail >= DELAY_PRECISION {
-            steps.push(StepText::wait(round_delay(tail)));
-        }
         let settings = self.settings.with_run_timeout(limit.min(MAX_RUN_TIME));
-        settings.join(&steps).to_string()
+        let mut text = settings.join(Vec::new()).to_string();
+        for step in self.merge_steps(self.planned.len()) {
+            match step {
+                Origin::File(planned) => text += &planned.to_section(),
+                Origin::Sent(entry) => text += entry.section.as_deref().unwrap_or_default(),
+            }
+        }
+        if tail >= DELAY_PRECISION {
+            text += &StepText::wait(round_delay(tail)).to_section();
+        }
+        text
     }
 
     /// Returns the steps whose action has begun at `position`, in chronological order.
-    fn begun_steps(&self, position: &Position) -> Vec<StepText> {
-        self.merge_steps(position.planned_steps, |entry| {
-            (!entry.was_skipped).then(|| entry.text.clone())
-        })
+    fn begun_steps(&self, position: &Position) -> Vec<&StepText> {
+        let mut steps = Vec::new();
+        for step in self.merge_steps(position.planned_steps) {
+            match step {
+                Origin::File(planned) => steps.push(planned),
+                Origin::Sent(entry) if !entry.was_skipped => steps.push(&entry.text),
+                Origin::Sent(_) => {}
+            }
+        }
+        steps
     }
 
-    /// Returns the first `planned_steps` of the file and the sent steps that have a text, in chronological order.
-    fn merge_steps(&self, planned_steps: usize, text_of: impl Fn(&Entry) -> Option<StepText>) -> Vec<StepText> {
+    /// Returns the first `planned_steps` of the file and the steps that were sent meanwhile, in chronological order.
+    fn merge_steps(&self, planned_steps: usize) -> Vec<Origin<'_>> {
         let mut steps = Vec::new();
         for begun in 0..=planned_steps {
             let sent = self.sent.iter().filter(|entry| entry.planned_steps == begun);
-            steps.extend(sent.filter_map(&text_of));
+            steps.extend(sent.map(Origin::Sent));
             if begun < planned_steps {
-                steps.extend(self.planned.get(begun).cloned());
+                steps.extend(self.planned.get(begun).map(Origin::File));
             }
         }
         steps
@@ -267,7 +291,7 @@ impl Script {
     /// elapsed time, so it would still avoid the fault's targets.
     fn heal_ended_faults(&self, position: &Position) -> Vec<StepText> {
         let begun = self.begun_steps(position);
-        let healed: BTreeSet<&str> = begun.iter().flat_map(StepText::healed_faults).collect();
+        let healed: BTreeSet<&str> = begun.into_iter().flat_map(StepText::healed_faults).collect();
         let mut heals = Vec::new();
         for plan in &self.plans {
             for (step, fault) in plan.faults() {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use toml_edit::Table;
 use trialnet_model::{Ms, Plan};
 
 use super::step_text::StepText;
@@ -64,10 +65,10 @@ impl Settings {
     }
 
     /// Returns the scenario with these settings and `steps`.
-    pub(super) fn join(&self, steps: &[StepText]) -> Document {
+    pub(super) fn join(&self, steps: Vec<Table>) -> Document {
         let mut document = self.0.clone();
-        for step in steps {
-            document.push_step_keys(step.to_table());
+        for keys in steps {
+            document.push_step_keys(keys);
         }
         document
     }

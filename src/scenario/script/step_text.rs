@@ -6,6 +6,7 @@ use toml_edit::{Array, DocumentMut, InlineTable, Item, Table, Value, value};
 use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
+use crate::document::format_step;
 use crate::step::{ActionSpec, StepSpec};
 use crate::validate::steps::keys::COMMON_KEYS;
 use crate::{paths, raw};
@@ -137,13 +138,19 @@ impl StepText {
         !["expect", "wait", "heal", "join"].iter().any(|action| self.has(action))
     }
 
-    pub(super) fn without_quorum_errors(&self) -> Self {
-        let mut step = self.clone();
-        step.set_default(
-            "allow",
-            Array::from_iter([code::CONTRADICTION, code::RECOVERY_IMPOSSIBLE, code::BOUNDS]),
-        );
-        step
+    /// Like [`Self::to_table`], for a step whose quorum analysis must not block later steps.
+    pub(super) fn to_table_without_quorum_errors(&self) -> Table {
+        let mut keys = self.to_table();
+        if !self.has("allow") {
+            let codes = [code::CONTRADICTION, code::RECOVERY_IMPOSSIBLE, code::BOUNDS];
+            keys.insert("allow", value(Array::from_iter(codes)));
+        }
+        keys
+    }
+
+    /// Returns the step as a scenario file has it, with its header.
+    pub(super) fn to_section(&self) -> String {
+        format_step(&self.to_table())
     }
 
     pub(super) fn continue_on_failure(&mut self) {
