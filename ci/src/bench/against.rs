@@ -16,7 +16,7 @@ const BASELINE: &str = "TRIALNET_BENCH_BASELINE";
 const MIXED_SUITE: &str = "ci/bench-suite";
 
 const EXPLORE_BASE: &str = "scenarios/explore/wasmd.toml";
-const EXPLORE_ARGS: [&str; 3] = ["--seed=1", "--candidates=12", "--shrink-runs=0"];
+const EXPLORE_ARGS: [&str; 3] = ["--seed=1", "--candidates=8", "--shrink-runs=0"];
 /// The exit codes of an exploration that has run to its end: it has passed, found a failure, or judged few candidates.
 const EXPLORE_EXIT_CODES: [i32; 3] = [0, 100, 102];
 const HOUR_MS: u64 = 3_600_000;

@@ -86,23 +86,22 @@ impl Tenants {
     }
 
     fn has_cpus(&self, demand: &Demand, spare: Spare) -> bool {
-        if self.last_starvation.is_some_and(|at| at.elapsed() < STARVATION_PAUSE) {
-            return false;
-        }
         let cores = self.cores as f64;
+        let reserve = CPU_RESERVE * cores;
         // The measurement does not show yet what the starting runs will need.
         let starting: f64 = self.in_stage(Stage::Starting).map(|run| self.cpus_of(run)).sum();
         let running: f64 = self.in_stage(Stage::Running).map(|run| self.cpus_of(run)).sum();
         let unmeasured = starting + self.cpus_of(demand);
         let estimated = running + unmeasured;
-        if estimated <= FAIR_SHARE * cores {
-            return true;
+        if estimated + reserve > cores {
+            return false;
         }
-        let reserve = CPU_RESERVE * cores;
-        let yielding: f64 = self.in_stage(Stage::Running).map(|run| run.yielding_cpus).sum();
-        // However many nodes are read without pause, they must share a part of the host.
-        let available = spare.cpus + yielding.min(cores / 2.0);
-        estimated + reserve <= cores && unmeasured + reserve <= available
+        let is_starving = self.last_starvation.is_some_and(|at| at.elapsed() < STARVATION_PAUSE);
+        if self.in_stage(Stage::Running).any(|run| run.takes_idle_cpus) {
+            // Such a run keeps the host busy, and its own nodes waiting, however much room there is.
+            return !is_starving || self.runs.len() < self.cores;
+        }
+        !is_starving && (estimated <= FAIR_SHARE * cores || unmeasured + reserve <= spare.cpus)
     }
 
     fn has_memory(&self, demand: &Demand, spare: Spare) -> bool {

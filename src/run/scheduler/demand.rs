@@ -26,8 +26,9 @@ pub struct Demand {
     pub memory_mb: u64,
     /// The CPU cores that the loads and the `stress` faults add to them.
     pub(super) load_cpus: f64,
-    /// The CPU cores that reads without pause use if they are idle, and give up to other runs.
-    pub(super) yielding_cpus: f64,
+    /// Whether the run has work that takes all idle CPU time, and only slows down without it: reads without pause, or
+    /// the search for generated transactions.
+    pub(super) takes_idle_cpus: bool,
     /// The memory that the `stress` faults hold.
     pub(super) stress_memory_mb: u64,
     /// The CPU cores for polling all nodes.
@@ -128,7 +129,8 @@ impl Demand {
         self.idle_cpus += count as f64 * block_cpu_ms * vote_factor / network.block_time.0 as f64;
         self.load_cpus += count as f64 * highest_rate(plan) * block_cpu_ms / TXS_PER_BLOCK_COST / 1000.0;
         self.memory_mb += count as u64 * (cost.memory_mb + if in_pods { POD_MEMORY_MB } else { 0 });
-        self.yielding_cpus += network.differing_nodes(Difference::Reads).count() as f64;
+        let is_read_without_pause = network.differing_nodes(Difference::Reads).next().is_some();
+        self.takes_idle_cpus |= is_read_without_pause || plan.generated_loads().next().is_some();
         self.add_stress(plan);
     }
 

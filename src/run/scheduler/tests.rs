@@ -89,8 +89,12 @@ async fn the_estimates_the_measurements_and_the_cap_each_limit_the_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reads_without_pause_leave_room_for_other_runs() {
-    for (more, expected) in [("differing = ['reads']", true), ("", false)] {
+async fn work_that_takes_all_idle_time_leaves_room_for_other_runs() {
+    for (more, expected) in [
+        ("differing = ['reads']", true),
+        ("[load]\nrate = 1\ngenerate = true\n[[steps]]\nwait = '9s'", true),
+        ("", false),
+    ] {
         let (scheduler, host) = scheduler(0);
         lock(&host.0).cpus = 0.0;
         let first = try_admit(&scheduler, &plan(more)).await.unwrap();
