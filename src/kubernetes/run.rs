@@ -62,7 +62,7 @@ pub struct KubernetesOptions {
     pub created_cluster: CreatedCluster,
     /// Where nodes keep their data, which decides whether it survives the deletion of a pod.
     pub persistence: Persistence,
-    /// The result of [`needs_claims`](crate::needs_claims).
+    /// Whether the data may have to outlast a pod, as `needs_claims` decides from the plan.
     pub needs_claims: bool,
     /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
     pub fault_lease: Ms,
