@@ -61,6 +61,9 @@ const RECHECK_TIMEOUT: Ms = Ms::secs(8);
 const RESOURCE_POLL: Ms = Ms::secs(1);
 /// The timeout for reading the remaining log lines of an aborted run. Short, because the verdict is already final.
 const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
+/// How much longer the start waits for a node that has had no peer yet. The first dials of nodes that start together
+/// can all fail, and geth dials again only after 35 seconds (`dialHistoryExpiration` in its source).
+const REDIAL_TIMEOUT: Ms = Ms::secs(45);
 /// The interval for renewing the faults' leases; a fault whose lease is not renewed for ten seconds is reverted.
 const RENEW_INTERVAL: Ms = Ms::secs(2);
 
@@ -443,9 +446,14 @@ impl RunDriver {
         drop(timeout(self.plan.timeouts.settle.duration(), first_tx.wait_for(Result::is_ok)).await);
         first_tx.borrow().clone().map_err(no_blocks)?;
         // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
-        engine
+        let is_caught_up = engine
             .wait_until(self.plan.timeouts.settle, |judge| judge.view().is_caught_up())
             .await;
+        if !is_caught_up && engine.query(|judge| judge.view().awaits_first_peer()).await {
+            engine
+                .wait_until(REDIAL_TIMEOUT, |judge| judge.view().is_caught_up())
+                .await;
+        }
         if self.chain.info().needs_warm_up {
             warm_up(&network).await;
         }

@@ -160,6 +160,16 @@ fn a_short_sync_after_the_final_recovery_is_no_failure() {
 }
 
 #[test]
+fn a_node_awaits_its_first_peer_until_it_has_reported_one() {
+    let mut sim = Sim::up(&plan(4));
+    assert!(!sim.judge.view().awaits_first_peer(), "no node has reported its peers");
+    for (count, expected) in [(0, true), (1, false), (0, false)] {
+        report_peers(&mut sim, 3, count);
+        assert_eq!(sim.judge.view().awaits_first_peer(), expected);
+    }
+}
+
+#[test]
 fn only_a_node_that_can_have_peers_needs_them() {
     let is_ready = |sim: &Sim, i| sim.judge.view().recovery().describe_unreadiness(node_id(i)).is_none();
     let mut plan = plan_with_leaf_node();

@@ -4,7 +4,7 @@ use trialnet_model::{Invariant, Start};
 
 use crate::text::join_list;
 use crate::view::View;
-use crate::view::nodes::NodeId;
+use crate::view::nodes::{NodeId, peers_of};
 
 impl View {
     /// Whether a quorum has committed a block, and every node that starts automatically responds to RPC.
@@ -37,6 +37,16 @@ impl View {
             // A node that still syncs may fall behind again when it switches to consensus.
             let is_syncing = node.polls().last().is_some_and(|last| last.catching_up);
             !is_syncing && self.chain.has_joined(&self.run, node.polls().max_height())
+        })
+    }
+
+    /// Whether a running node that has links reports no peer, and never has.
+    #[must_use]
+    pub fn awaits_first_peer(&self) -> bool {
+        let links = &self.run.plan().network.links;
+        self.nodes.chain_nodes().iter().any(|node| {
+            let is_linked = peers_of(links, node.id()).next().is_some();
+            is_linked && node.process().alive() == Some(true) && node.answers().max_peers() == Some(0)
         })
     }
 
