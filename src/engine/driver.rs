@@ -445,15 +445,7 @@ impl RunDriver {
         }
         drop(timeout(self.plan.timeouts.settle.duration(), first_tx.wait_for(Result::is_ok)).await);
         first_tx.borrow().clone().map_err(no_blocks)?;
-        // Allow the same time as for a node that a step starts. The judge reports nodes that still lag.
-        let is_caught_up = engine
-            .wait_until(self.plan.timeouts.settle, |judge| judge.view().is_caught_up())
-            .await;
-        if !is_caught_up && engine.query(|judge| judge.view().awaits_first_peer()).await {
-            engine
-                .wait_until(REDIAL_TIMEOUT, |judge| judge.view().is_caught_up())
-                .await;
-        }
+        self.wait_until_caught_up().await;
         if self.chain.info().needs_warm_up {
             warm_up(&network).await;
         }
@@ -461,6 +453,20 @@ impl RunDriver {
         Box::pin(network.faults.calibrate_clocks(&self.plan)).await?;
         Box::pin(network.faults.sync_initial_writes()).await?;
         Ok(network)
+    }
+
+    /// Gives the nodes the same time to catch up as a node that a step starts. The judge reports those that still lag.
+    async fn wait_until_caught_up(&self) {
+        let engine = &self.engine;
+        let settle = self.plan.timeouts.settle;
+        if engine.wait_until(settle, |judge| judge.view().is_caught_up()).await {
+            return;
+        }
+        if engine.query(|judge| judge.view().awaits_first_peer()).await {
+            engine
+                .wait_until(REDIAL_TIMEOUT, |judge| judge.view().is_caught_up())
+                .await;
+        }
     }
 
     /// Starts the services that need a ready network, and records that this one is ready once all networks are.
