@@ -10,7 +10,7 @@ use trialnet_observer::pod::FindClient;
 
 use crate::binary::AGENT_PATH;
 use crate::data::large_files;
-use crate::net::{gateway, monitor, relay};
+use crate::net::{file_server, gateway, monitor, relay};
 use crate::process::{shim, stress};
 use crate::{node_agent, run_until_terminated, runner, supervise};
 
@@ -42,6 +42,8 @@ pub enum Command {
     Relay(relay::RelayArgs),
     /// Forward a service's connections to the nodes of a network.
     Gateway(gateway::GatewayArgs),
+    /// Serve one file over HTTP.
+    ServeFile(file_server::FileServerArgs),
     /// Test the connections to a network's other clusters.
     MonitorClusters(monitor::MonitorArgs),
     /// Run a node of the built-in test chain.
@@ -67,6 +69,7 @@ impl Command {
             Self::NodeAgent(args) => node_agent::run(&args, node_agent::protocol::PORT),
             Self::Relay(args) => run_until_terminated(relay::serve(&args)),
             Self::Gateway(args) => run_until_terminated(gateway::serve(&args)),
+            Self::ServeFile(args) => run_until_terminated(file_server::serve(&args)),
             Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),
             Self::ObservePod(args) => trialnet_observer::pod::run(&args, find_client),
             Self::Devnode(args) => match trialnet_devnode::main(args) {

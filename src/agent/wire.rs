@@ -36,7 +36,7 @@ pub use self::helper::Helper;
 pub use self::server::{Responder, Server};
 
 /// The version of the protocol, including every server's requests and the supervisor's spec.
-pub const VERSION: u32 = 19;
+pub const VERSION: u32 = 20;
 /// The maximum length in bytes of a message, which is one line of JSON. A longer message closes the connection.
 const MAX_LINE: usize = 64 << 20;
 /// How long [`Outbox::flush`] waits for a peer that does not read.

@@ -133,6 +133,8 @@ pub struct ChainVariables {
     pub nodes: Vec<serde_json::Value>,
     /// The public consensus keys that setup jobs generated.
     pub keys: ExternalKeys,
+    /// Sentences for the user that name the settings of their own files which trialnet has overridden.
+    pub notices: Vec<String>,
 }
 
 /// Returns [`Chain::default_invariants`] for a Tendermint-style chain. `failed_round_ms` maps a round number to the

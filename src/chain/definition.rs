@@ -20,7 +20,7 @@ use trialnet_model::fault::link::Handshakes;
 use trialnet_model::{Network, Node, Plan, Resources, Start};
 use trialnet_template::{OMIT, PLACEHOLDER, TemplateError, Variables};
 
-pub use self::jobs::{job_variables, next_jobs, placeholder_outputs};
+pub use self::jobs::{job_at_version, job_variables, next_jobs, placeholder_outputs};
 pub use self::objects::RenderedGroup;
 use self::program::resolve_component;
 pub(crate) use self::program::service_program;
@@ -40,6 +40,8 @@ pub struct Rendered {
     pub keys: ExternalKeys,
     /// The bytes that a probe sends to each node's peer ports to get a response. Ports that send first have no entry.
     pub handshakes: Handshakes,
+    /// See [`ChainVariables::notices`](crate::ChainVariables::notices).
+    pub notices: Vec<String>,
 }
 
 impl dyn Chain + '_ {
@@ -83,6 +85,7 @@ pub fn render_network(
     let has_run = outputs.values().all(|output| output.stdout != PLACEHOLDER.as_bytes());
     let mut rendered = Rendered {
         keys: computed.keys,
+        notices: computed.notices,
         ..Rendered::default()
     };
     for (index, node) in plan.network.nodes.iter().enumerate() {
@@ -102,8 +105,10 @@ pub fn render_network(
             // The `config` of an upgrade cannot add a port to a running network.
             component.ports.retain(|port| reserved.ports.contains_key(port));
         }
+        let mut merged = chain.info().merged_files.to_vec();
+        merged.retain(|path| overrides::operator_file(plan, node, path).is_some());
         for settings in plan.network.overrides.settings_of(node) {
-            overrides::apply_settings(&mut spec, settings, &variables)
+            overrides::apply_settings(&mut spec, settings, &merged, &variables)
                 .map_err(|error| ChainError::of_template(&node.name, &error))?;
         }
         if has_run && let Some(path) = &definition.genesis {
@@ -144,6 +149,7 @@ pub fn render_network(
         rendered.nodes.push(render_initial(service, &described.shared)?);
     }
     overrides::expand_genesis(&mut rendered.nodes, plan, addresses.scratch.as_deref())?;
+    service::supply_genesis_server(&mut rendered.nodes, &definition)?;
     Ok(rendered)
 }
 

@@ -28,7 +28,7 @@ pub use self::adapter::info::{ChainInfo, NodeCost};
 pub use self::adapter::layout::{HOME, NodeLayout, P2P, RPC};
 pub use self::adapter::{Chain, ChainVariables, JobOutputs, bft_invariants, client_factory};
 pub use self::config::ConfigProblem;
-pub use self::definition::overrides::{GenesisProblem, check_genesis_changes};
+pub use self::definition::overrides::{GenesisProblem, check_genesis_changes, operator_file};
 pub use self::definition::{Rendered, next_jobs, render_network};
 pub use self::error::ChainError;
 pub use self::genesis::import_genesis_template;

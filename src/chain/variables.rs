@@ -67,7 +67,7 @@ impl<'a> NetworkVariables<'a> {
         });
         let private_seed = secret(plan.key_seed(), Purpose::Account, "variable private_seed");
         let certificate = tls::describe_certificate(addresses, |name| secret(plan.key_seed(), Purpose::Node, name));
-        let shared = Variables::default()
+        let mut shared = Variables::default()
             .with("services", &services.collect())
             .with("chain_id", &chain_id(plan).into())
             .with(NETWORK_ID, &network_id(plan).into())
@@ -81,6 +81,15 @@ impl<'a> NetworkVariables<'a> {
             .with("tls", &certificate)
             .with("jobs", &Json::Object(jobs.remove("").unwrap_or_default()))
             .with_all(&chain.plan_variables(plan));
+        if let Some(server) = addresses.nodes.get(Service::GENESIS_SERVER) {
+            let url = format!(
+                "http://{}:{}/{}",
+                server.host,
+                Service::GENESIS_PORT,
+                Service::GENESIS_FILE
+            );
+            shared = shared.with("genesis_url", &url.into());
+        }
         let mut invalid_vars = BTreeMap::new();
         let mut nodes = Vec::new();
         for (index, node) in plan.network.nodes.iter().enumerate() {
@@ -153,7 +162,8 @@ impl<'a> NetworkVariables<'a> {
             if link.from != first.from || link.to != first.to {
                 break;
             }
-            dial.insert(link.port.clone(), address.to_string().into());
+            let named = address_by_name(self.plan, self.addresses.nodes.get(&link.to), &link.port);
+            dial.insert(link.port.clone(), named.unwrap_or_else(|| address.to_string()).into());
         }
         self.nodes[to].with_key("dial", &Json::Object(dial))
     }
@@ -219,11 +229,21 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
     }
     add_addresses(&mut table, reserved);
     if let Some(reserved) = reserved {
-        let peer_ports = plan.network.peer_port_names().into_iter();
-        let advertised = peer_ports.filter_map(|port| reserved.advertised.get_key_value(port));
-        table["advertised"] = json!(advertised.collect::<BTreeMap<_, _>>());
+        table["advertised"] = json!({});
+        for port in plan.network.peer_port_names() {
+            let proxied = || reserved.advertised.get(port).map(SocketAddr::to_string);
+            if let Some(address) = address_by_name(plan, Some(reserved), port).or_else(proxied) {
+                table["advertised"][port] = address.into();
+            }
+        }
     }
     table
+}
+
+/// Returns `HOST:PORT` for a port of the node with the `reserved` addresses, if nodes dial their peers by name.
+fn address_by_name(plan: &Plan, reserved: Option<&NodeAddresses>, port: &str) -> Option<String> {
+    let reserved = reserved.filter(|_| plan.kubernetes.dial_by_name)?;
+    Some(format!("{}:{}", reserved.host, reserved.ports.get(port)?))
 }
 
 /// Renders `templates` into `vars` of a `node`'s table. They may read each other in any order. Returns the errors of

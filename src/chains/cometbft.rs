@@ -1,4 +1,4 @@
-//! CometBFT 0.37, 0.38 and 1.0, with the built-in key-value application (kvstore) or an external application that runs
+//! CometBFT 0.37 and later, with the built-in key-value application (kvstore) or an external application that runs
 //! as a second process.
 //!
 //! Trialnet generates the node files that a group's `data` lacks.
@@ -16,6 +16,8 @@
 pub(crate) mod config;
 pub(crate) mod consensus_key;
 pub(crate) mod empty_blocks;
+pub(crate) mod genesis_time;
+pub(crate) mod operator_files;
 pub(crate) mod ready_made;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,15 +35,19 @@ use trialnet_chain::{
     chain_id, genesis,
 };
 use trialnet_model::definition::query::{Operation, Queries};
-use trialnet_model::definition::spec::Addresses;
-use trialnet_model::definition::{Definition, Port};
+use trialnet_model::definition::spec::{Addresses, JobOutput};
+use trialnet_model::definition::{Definition, Job, Port};
+use trialnet_model::plan::binary::split_version;
+use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::{App, Keys, Ms, Network, Node, Plan, Role, Version};
 use trialnet_rpc::prometheus::METRICS;
 use trialnet_rpc::{CometClient, Connection, NodeClient};
-use trialnet_template::PLACEHOLDER;
+use trialnet_template::{PLACEHOLDER, Variables};
 
+use self::config::PROXY_APP;
 use self::consensus_key::{KEY_TYPE, KEY_TYPES};
+use self::operator_files::Overridden;
 use self::ready_made::ReadyMadeFiles;
 use crate::kvstore::Kvstore;
 
@@ -51,10 +57,10 @@ pub(crate) struct Cometbft;
 
 /// The CometBFT release series, which differ in file formats or RPC responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Family {
+enum Family {
     /// CometBFT 0.37.x.
     V0_37,
-    /// CometBFT 0.38.x, and 0.39.x and 0.40.x, which descend from it.
+    /// CometBFT 0.38.x, and the later 0.x releases, which descend from it.
     V0_38,
     /// CometBFT 1.x.
     V1,
@@ -66,25 +72,25 @@ impl Family {
         let mut parts = number.split('.').map(|part| part.parse::<u32>().ok());
         match (parts.next()??, parts.next()??, parts.next()??, parts.next()) {
             (0, 37, _, None) => Some(Self::V0_37),
-            (0, 38..=40, _, None) => Some(Self::V0_38),
+            (0, 38.., _, None) => Some(Self::V0_38),
             (1, _, _, None) => Some(Self::V1),
             _ => None,
         }
     }
 }
 
-/// Returns the release series of a version, from its name or else from its `reported_version`. Defaults to 0.38.
-pub(crate) fn family_of(plan: &Plan, version: &str) -> Family {
-    if let Some(family) = Family::of(version) {
-        return family;
-    }
-    let reported = plan
-        .versions
-        .get(version)
-        .and_then(|version| version.reported_version.as_deref());
-    reported.and_then(Family::of).unwrap_or(Family::V0_38)
+/// Returns the release series of a version: from its name, the version that it reports or the name of its binary.
+/// Defaults to 0.38.
+fn family_of(plan: &Plan, name: &str) -> Family {
+    let version = plan.versions.get(name);
+    let reported = version.and_then(|version| version.reported_version.as_deref());
+    let of_binary = version.and_then(|version| Some(split_version(version.binary.as_deref()?)?.1));
+    let mut numbers = [Some(name), reported, of_binary].into_iter().flatten();
+    numbers.find_map(Family::of).unwrap_or(Family::V0_38)
 }
 
+/// The path of the configuration file in a node's home.
+pub(crate) const CONFIG_FILE: &str = "config/config.toml";
 /// The key of `config.toml` that turns peer exchange on or off.
 const PEX: &str = "p2p.pex";
 /// The configuration key that turns on the Prometheus endpoint.
@@ -118,8 +124,6 @@ impl Chain for Cometbft {
         Some(Version {
             binary: Some(format!("cometbft-{name}")),
             image: Some(format!("cometbft/cometbft:v{name}")),
-            // Release 0.37.18 reports an earlier version number (measured).
-            reported_version: Some(if name == "0.37.18" { "0.37.16" } else { name }.to_owned()),
             ..Version::default()
         })
     }
@@ -146,24 +150,33 @@ impl Chain for Cometbft {
     ) -> Result<ChainVariables, ChainError> {
         let mut keys = ExternalKeys::new();
         let mut nodes = Vec::new();
+        let mut overridden = Overridden::default();
         for (index, node) in plan.network.nodes.iter().enumerate() {
             if has_own_key(plan, node) {
                 keys.insert(node.name.clone(), generated_key(plan, node, outputs)?);
             } else if plan.network.ever_configures(KEY_TYPE) || plan.network.data.directories.contains_key(&node.name) {
                 keys.insert(node.name.clone(), consensus_key::public_key(plan, &node.name));
             }
-            let family = family_of(plan, &node.version);
-            nodes.push(core_variables(plan, addresses, index, family, |key| {
-                self.is_in_genesis(key)
-            })?);
+            nodes.push(core_variables(
+                plan,
+                addresses,
+                index,
+                |key| self.is_in_genesis(key),
+                &mut overridden,
+            )?);
         }
         let (document, errors) = genesis_document(plan.genesis_plan(), &keys);
         if let Some(error) = errors.into_iter().next() {
             return Err(error.into());
         }
-        let genesis = ReadyMadeFiles(plan).genesis()?;
-        let network = json!({ "genesis": genesis.unwrap_or_else(|| json_file(&document)) });
-        Ok(ChainVariables { network, nodes, keys })
+        let mut genesis = ReadyMadeFiles(plan).genesis()?.unwrap_or_else(|| json_file(&document));
+        genesis_time::start_now(&mut genesis, plan, addresses.time, &mut overridden)?;
+        Ok(ChainVariables {
+            network: json!({ "genesis": genesis }),
+            nodes,
+            keys,
+            notices: overridden.into_notices(),
+        })
     }
 
     fn default_invariants(&self, network: &Network) -> (Ms, u64) {
@@ -182,8 +195,8 @@ impl Chain for Cometbft {
 
     fn workload(&self, network: &Network) -> Option<Workload> {
         let mut configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
-        let is_stateless = configs.any(|config| config.get("proxy_app").is_some_and(|app| app == "noop"));
-        if network.app.is_some() || is_stateless {
+        let is_other = |app: &Value| !app.as_str().is_some_and(|app| app.ends_with("kvstore"));
+        if network.app.is_some() || configs.any(|config| config.get(PROXY_APP).is_some_and(is_other)) {
             return None;
         }
         Some(Workload::Writes)
@@ -200,14 +213,31 @@ impl Chain for Cometbft {
 }
 
 impl Configuration for Cometbft {
-    fn check_config(&self, version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
+    fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
         if self.is_shared(key) {
             return Ok(());
         }
         if key == KEY_TYPE {
             return KEY_TYPES.check(key, value).map(drop);
         }
-        config::check(Family::of(version), key, value).map(|_| ())
+        config::check(key, value).map(drop)
+    }
+
+    fn defaults_job(&self, definition: &Definition, key: &str) -> Option<Job> {
+        if self.is_in_genesis(key) || !config::needs_binary(key) {
+            return None;
+        }
+        Some(Job {
+            name: "defaults".to_owned(),
+            run: CommandLine::Text("{{ program }} init --home .".to_owned()),
+            outputs: vec![CONFIG_FILE.to_owned()],
+            ..definition.question()
+        })
+    }
+
+    fn check_with_binary(&self, key: &str, value: &Value, defaults: &JobOutput) -> Result<(), ConfigProblem> {
+        let file = defaults.files.get(CONFIG_FILE).map(Vec::as_slice);
+        config::check_in_file(file.unwrap_or_default(), "", key, value)
     }
 
     fn check_paths(&self, plan: &Plan, _own: &BTreeMap<String, Value>) -> Vec<PathError> {
@@ -351,13 +381,14 @@ pub(crate) fn add_optional_ports(definition: &mut Definition, network: &Network)
 }
 
 /// Returns the variables of `files.toml` for the node with this index, except for `genesis`. `is_foreign`
-/// selects the configuration keys that do not belong in `config.toml`.
+/// selects the configuration keys that do not belong in `config.toml`. Adds to `overridden` the keys of the node's own
+/// file that it does not keep.
 pub(crate) fn core_variables(
     plan: &Plan,
     addresses: &Addresses,
     index: usize,
-    family: Family,
     is_foreign: impl Fn(&str) -> bool,
+    overridden: &mut Overridden,
 ) -> Result<Value, ChainError> {
     let network = &plan.network;
     let node = &network.nodes[index];
@@ -365,16 +396,32 @@ pub(crate) fn core_variables(
         if is_foreign(key) {
             return Ok(None);
         }
-        config::check(Some(family), key, value).map(Some)
+        config::check(key, value).map(Some)
     })?;
     // The template sets these keys to addresses.
     settings.remove(SIGNER_KEY);
     settings.remove(PPROF_KEY);
-    if network.app.is_some() {
-        settings.remove("proxy_app");
+    let ip = addresses.nodes.get(&node.name).map(|own| own.ip.to_string());
+    match settings.get_mut(PROXY_APP) {
+        Some(toml::Value::String(address)) if address.starts_with("tcp://") => {
+            let variables = Variables::default().with("node", &json!({ "ip": ip }));
+            *address = variables
+                .render(address)
+                .map_err(|error| ChainError::of_config(node, error))?;
+        }
+        _ if network.app.is_some() => drop(settings.remove(PROXY_APP)),
+        _ => {}
     }
+    let mut all_settings = operator_files::read_core(plan, node, overridden)?;
     for (key, ms) in consensus_timeouts(network) {
-        settings.entry(key).or_insert_with(|| format!("{ms}ms").into());
+        if settings.contains_key(key) {
+            continue;
+        }
+        let own = all_settings.get(key).and_then(Value::as_str);
+        if own.is_some_and(|own| config::parse_duration(own) != Some(Ms(ms))) {
+            overridden.add(CONFIG_FILE, key);
+        }
+        settings.insert(key, format!("{ms}ms").into());
     }
 
     let seeds = dialed_by(index, &network.discovery.seeds);
@@ -403,11 +450,12 @@ pub(crate) fn core_variables(
     settings.insert("p2p.seed_mode", is_seed.into());
     let files = ReadyMadeFiles(plan);
     let owner = node.key_owner();
-    let mut all_settings = files.settings(&node.name)?;
     if network.app.is_some() {
-        all_settings.remove("proxy_app");
+        all_settings.remove(PROXY_APP);
     }
-    all_settings.extend(settings.into_iter().map(|(key, value)| (key.to_owned(), json!(value))));
+    for (key, value) in settings {
+        all_settings.insert(key.trim_prefix(config::UNCHECKED).to_owned(), json!(value));
+    }
     let key_file = files
         .consensus_key(owner)?
         .or_else(|| consensus_key::key_file(plan, owner));

@@ -11,6 +11,7 @@ mod accounts;
 mod bank;
 mod config;
 mod converted;
+mod decimal;
 mod defaults;
 mod detect;
 mod fee;
@@ -33,7 +34,11 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use accounts::{account, account_number, configured_denom, denom, operator};
-use config::{BECH32_PREFIX, BOND_DENOM, CORE, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
+use config::{
+    BECH32_PREFIX, BOND_DENOM, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION,
+    MINIMUM_GAS_PRICES, OPERATOR_PREFIX,
+};
+use defaults::APP_FILE;
 use fee::{GasPrices, is_denom};
 use prost::Message as _;
 use serde_json::{Value, json};
@@ -52,10 +57,10 @@ use trialnet_chain::{
     Configuration, EmptyBlocks, Jailing, JobOutputs, MembershipMethod, PowerTransactions, ReadyMadeHome, SENDERS,
     Transactions, TrustOptions, ValidatorKey, chain_id,
 };
-use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::NodeAddresses;
 use trialnet_model::definition::spec::{Addresses, JobOutput};
+use trialnet_model::definition::{Definition, Job};
 use trialnet_model::plan::binary::split_version;
 use trialnet_model::plan::membership::{ChangeMethod, PowerChange};
 use trialnet_model::plan::upgrade::KeyMove;
@@ -65,8 +70,9 @@ use tx::{Account, Candidate, SignerData, build_tx, restake, send, unjail};
 
 use crate::cometbft;
 use crate::cometbft::consensus_key::{KEY_TYPE, KEY_TYPES};
+use crate::cometbft::operator_files::{self, Overridden};
 use crate::cometbft::ready_made::ReadyMadeFiles;
-use crate::cometbft::{Cometbft, Family, consensus_key};
+use crate::cometbft::{CONFIG_FILE, Cometbft, consensus_key};
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
 #[derive(Clone, Copy, Debug)]
@@ -74,6 +80,8 @@ pub(crate) struct CosmosSdk;
 
 /// The prefix of `app.toml` keys in a scenario.
 const APP: &str = "app.";
+/// The name of the job that runs the binary's `init`.
+const SETUP_JOB: &str = "genesis";
 /// The snapshot interval in blocks, used if any node state-syncs.
 const SNAPSHOT_INTERVAL: i64 = 5;
 /// The SDK's errors about the parts of a transaction that trialnet chooses.
@@ -103,22 +111,16 @@ impl Chain for CosmosSdk {
         &INFO
     }
 
-    /// Returns the defaults for `simd` 0.45.x and 0.46.x, and for a version that is named after its binary, such as
-    /// `wasmd-0.55.1`.
+    /// Returns the defaults for a release of `simd`, such as `0.53.9`, and for a version that is named after its
+    /// binary, such as `wasmd-0.55.1`.
     fn version(&self, name: &str) -> Option<Version> {
-        if split_version(name).is_some() {
-            return Some(Version {
-                binary: Some(name.to_owned()),
-                ..Version::default()
-            });
-        }
-        let rest = name.strip_prefix("0.45.").or_else(|| name.strip_prefix("0.46."))?;
-        if rest.is_empty() || rest.len() > 3 || !rest.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
+        let parts: Vec<_> = name.split('.').map(|part| part.parse::<u16>().ok()).collect();
+        let binary = match parts[..] {
+            [Some(0), Some(45..), Some(_)] => format!("simd-{name}"),
+            _ => split_version(name).map(|_| name.to_owned())?,
+        };
         Some(Version {
-            binary: Some(format!("simd-{name}")),
-            reported_version: Some(name.to_owned()),
+            binary: Some(binary),
             ..Version::default()
         })
     }
@@ -148,31 +150,33 @@ impl Chain for CosmosSdk {
     ) -> Result<ChainVariables, ChainError> {
         let network = &plan.network;
         let job = setup_output(outputs)?;
-        let files = ReadyMadeFiles(plan);
-        let genesis = match files.genesis()? {
+        let mut genesis = match ReadyMadeFiles(plan).genesis()? {
             Some(text) => text,
             None => json_file(&genesis::document(plan.genesis_plan(), job)?),
         };
-        let core_defaults = defaults::read(job, "config.toml");
+        let mut overridden = Overridden::default();
+        cometbft::genesis_time::start_now(&mut genesis, plan, addresses.time, &mut overridden)?;
+        let core_defaults = defaults::read(job, CONFIG_FILE);
+        let app_file = defaults::read(job, APP_FILE);
         let mut nodes = Vec::new();
         for (index, node) in network.nodes.iter().enumerate() {
-            let mut variables = cometbft::core_variables(plan, addresses, index, Family::V0_37, is_sdk_key)?;
+            let mut variables = cometbft::core_variables(plan, addresses, index, is_sdk_key, &mut overridden)?;
             let mut app = app_defaults(plan, addresses.nodes.get(&node.name));
-            if let Some(text) = files.read(&node.name, "config/app.toml")? {
-                let own = text
-                    .parse()
-                    .map_err(|error| ChainError::of_config(node, format!("app.toml: {error}")))?;
-                variables["app_defaults"] = defaults::without_addresses(own).into();
-                // The node's own file decides which prices it accepts.
-                if let Some(keys) = app.as_object_mut() {
-                    keys.remove("minimum-gas-prices");
+            variables["own_app"] = "".into();
+            if let Some(own) = operator_files::read(plan, node, APP_FILE)? {
+                // The node's own file decides which prices it accepts. Without any, the node would not start.
+                let key = MINIMUM_GAS_PRICES.trim_prefix(APP);
+                if let Some(prices) = own
+                    .get(key)
+                    .and_then(toml::Value::as_str)
+                    .filter(|text| !text.is_empty())
+                {
+                    app[key] = prices.into();
                 }
+                variables["own_app"] = defaults::adapt_app_file(own, &mut overridden).into();
             }
             for (key, value) in network.config.iter().chain(&node.config) {
                 set_app_key(&mut app, key, value)?;
-                if let Some(key) = key.strip_prefix(CORE) {
-                    variables["settings"][key] = value.clone();
-                }
             }
             let app = toml::to_string(&app).map_err(|error| ChainError::of_config(node, error))?;
             variables["core_defaults"] = core_defaults.as_str().into();
@@ -180,7 +184,8 @@ impl Chain for CosmosSdk {
             nodes.push(variables);
         }
         Ok(ChainVariables {
-            network: json!({ "genesis": genesis, "app_defaults": defaults::read(job, "app.toml") }),
+            network: json!({ "genesis": genesis, "app_defaults": app_file }),
+            notices: overridden.into_notices(),
             nodes,
             keys: network
                 .nodes
@@ -227,28 +232,45 @@ impl Chain for CosmosSdk {
 
 impl Configuration for CosmosSdk {
     fn check_config(&self, _version: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
-        // Bech32 allows 83 characters, including the suffix `valoper`.
-        let prefix = ValueKind::Matching("up to 76 lower-case letters such as \"cosmos\"", |text| {
-            (1..=76).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_lowercase())
-        });
+        let prefix = ValueKind::Matching(
+            "a Bech32 prefix without upper-case letters, such as \"cosmos\"",
+            |text| bech32::Hrp::parse(text).is_ok() && !text.contains(|char: char| char.is_ascii_uppercase()),
+        );
         let denom = ValueKind::Matching("a denomination such as \"uatom\"", is_denom);
         let prices = ValueKind::Matching("a price such as \"0.025stake\"", |text| {
             GasPrices::parse(text).is_some()
         });
         match key {
-            BECH32_PREFIX => prefix.check(key, value).map(drop),
+            BECH32_PREFIX | OPERATOR_PREFIX | CONSENSUS_PREFIX => prefix.check(key, value).map(drop),
             DENOM | BOND_DENOM => denom.check(key, value).map(drop),
             GOV_VERSION => ValueKind::OneOf(&["v1", "v1beta1"]).check(key, value).map(drop),
             GAS_PRICE | MINIMUM_GAS_PRICES => prices.check(key, value).map(drop),
             FEE_MARKET => ValueKind::Flag.check(key, value).map(drop),
             KEY_TYPE => KEY_TYPES.check(key, value).map(drop),
-            _ if key.strip_prefix(CORE).is_some_and(cometbft::config::is_known) => {
-                let problem = ConfigProblem::of_key(format!("`{CORE}` is only for keys that CometBFT itself lacks"));
-                Err(problem.with_help(format!("write `\"{}\"`", &key[CORE.len()..])))
-            }
+            COMMISSION_RATE if decimal::from_json(value).is_none_or(|rate| rate > decimal::ONE) => Err(
+                ConfigProblem::wrong_value(key, "a rate from 0 to 1, such as 0.1", value),
+            ),
             _ if is_sdk_key(key) => Ok(()),
-            _ => cometbft::config::check(None, key, value).map(drop),
+            _ => cometbft::config::check(key, value).map(drop),
         }
+    }
+
+    fn defaults_job(&self, definition: &Definition, key: &str) -> Option<Job> {
+        // Trialnet sets the halt height itself.
+        let is_app_key = key.starts_with(APP) && INFO.halt_key != Some(key);
+        if !is_app_key && (is_sdk_key(key) || !cometbft::config::needs_binary(key)) {
+            return None;
+        }
+        definition.jobs.iter().find(|job| job.name == SETUP_JOB).cloned()
+    }
+
+    fn check_with_binary(&self, key: &str, value: &Value, defaults: &JobOutput) -> Result<(), ConfigProblem> {
+        let (path, prefix) = if key.starts_with(APP) {
+            (APP_FILE, APP)
+        } else {
+            (CONFIG_FILE, "")
+        };
+        cometbft::config::check_in_file(defaults::written_file(defaults, path), prefix, key, value)
     }
 
     fn check_paths(&self, plan: &Plan, own: &BTreeMap<String, Value>) -> Vec<PathError> {
@@ -276,7 +298,7 @@ impl Configuration for CosmosSdk {
     }
 
     fn is_in_genesis(&self, key: &str) -> bool {
-        [BECH32_PREFIX, DENOM, KEY_TYPE].contains(&key) || key.starts_with(GENESIS)
+        [BECH32_PREFIX, OPERATOR_PREFIX, DENOM, KEY_TYPE].contains(&key) || key.starts_with(GENESIS)
     }
 
     fn read_home(&self, home: &Path) -> Result<ReadyMadeHome, String> {
@@ -403,23 +425,18 @@ impl Jailing for CosmosSdk {
     fn jailed_until<'a>(&'a self, plan: &'a Plan, step: &'a str, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64> {
         let index = plan.steps.iter().position(|other| has_action_id(other, step));
         let operator = account(plan, &operator(owner_of_key(plan, node, index.unwrap_or(0)))).operator();
-        Box::pin(async move { slashing::jailed_until(rpc, &operator).await })
+        Box::pin(async move { slashing::jailed_until(plan, rpc, &operator).await })
     }
 
     fn tombstone<'a>(&'a self, plan: &'a Plan, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Option<String>> {
         Box::pin(async move {
             let operator = account(plan, &operator(node)).operator();
-            slashing::tombstone(rpc, &operator, denom(plan)).await
+            slashing::tombstone(plan, rpc, &operator).await
         })
     }
 }
 
 impl BalanceQueries for CosmosSdk {
-    /// Returns `true` except for SDK 0.45, whose bank module cannot list all token holders.
-    fn reports_balances(&self, version: &str) -> bool {
-        !version.starts_with("0.45.")
-    }
-
     fn balances<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc, height: u64) -> RpcFuture<'a, Balances> {
         Box::pin(bank::balances(rpc, denom(plan), height))
     }
@@ -440,13 +457,13 @@ fn state_sync_settings(trusted: &TrustOptions) -> BTreeMap<String, Value> {
 
 /// Returns whether a configuration key belongs to the SDK rather than to CometBFT.
 fn is_sdk_key(key: &str) -> bool {
-    CosmosSdk.is_shared(key) || key.starts_with(APP) || key.starts_with(CORE) || key == KEY_TYPE
+    CosmosSdk.is_shared(key) || key.starts_with(APP) || key == KEY_TYPE
 }
 
 /// Returns the output of the definition's only job.
 fn setup_output(outputs: &JobOutputs) -> Result<&JobOutput, ChainError> {
     outputs
-        .get("genesis")
+        .get(SETUP_JOB)
         .ok_or_else(|| genesis::error("the `init` job that generates the genesis has not run"))
 }
 
@@ -577,6 +594,7 @@ fn staking_tx(plan: &Plan, id: &str, PowerChange { validator, power }: &PowerCha
             moniker: owner,
             key: &consensus_key::public_key(plan, owner).public,
             power: *power,
+            commission: tx::commission(plan),
         };
         candidate.message(&account)
     };
@@ -717,6 +735,30 @@ mod tests {
                 .check_config("0.46.16", "bech32_prefix", &json!("Osmo"))
                 .is_err()
         );
+    }
+
+    #[test]
+    fn any_prefix_that_bech32_allows_is_valid() {
+        for prefix in ["c4e", "lava@", "addr_safro", "6x", "did:com:"] {
+            assert_eq!(CosmosSdk.check_config("", BECH32_PREFIX, &json!(prefix)), Ok(()));
+            let mut plan = plan("cosmos-sdk", 1, 0);
+            plan.network.config.insert(BECH32_PREFIX.into(), prefix.into());
+            let (found, _) = bech32::decode(&account(&plan, "a").address()).unwrap();
+            assert_eq!(found.as_str(), prefix);
+        }
+    }
+
+    #[test]
+    fn an_operators_app_file_keeps_its_prices_but_not_its_addresses() {
+        let mut plan = plan("cosmos-sdk", 2, 0);
+        let published = "minimum-gas-prices = '0.025uatom'\nhalt-time = 5\n[grpc]\naddress = '0.0.0.0:9090'";
+        let files = &mut plan.network.overrides.network.files;
+        files.insert(APP_FILE.to_owned(), published.into());
+        let rendered = render(&plan).unwrap();
+        let app: toml::Table = text(&rendered.nodes[1], APP_FILE).parse().unwrap();
+        assert_eq!(app["minimum-gas-prices"].as_str(), Some("0.025uatom"));
+        assert_eq!(app["grpc"]["address"].as_str(), Some("127.99.0.2:9090"));
+        assert!(rendered.notices[0].ends_with("app.toml: grpc.address, halt-time"));
     }
 
     /// Builds the genesis with these keys, for a binary that has the `gov` module.

@@ -77,7 +77,6 @@ impl Chain for Clique {
         Some(Version {
             binary: Some(format!("geth-{name}")),
             image: Some(format!("ethereum/client-go:v{name}")),
-            reported_version: Some(name.to_owned()),
             ..Version::default()
         })
     }
@@ -200,10 +199,6 @@ impl ValidatorVotes for Clique {
 }
 
 impl BalanceQueries for Clique {
-    fn reports_balances(&self, _version: &str) -> bool {
-        true
-    }
-
     fn sums_unknown_accounts(&self) -> bool {
         false
     }

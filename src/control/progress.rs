@@ -26,6 +26,7 @@ pub(crate) struct Progress {
     pub(crate) events: broadcast::Sender<Arc<RunEvent>>,
     /// When a step last began or ended, or else when the network became ready.
     last_activity: Option<Instant>,
+    started: Instant,
 }
 
 impl Progress {
@@ -35,6 +36,7 @@ impl Progress {
             last_event: 0,
             events: broadcast::Sender::new(EVENT_BUFFER),
             last_activity: None,
+            started: Instant::now(),
         }
     }
 
@@ -92,6 +94,7 @@ impl Progress {
                 .flat_map(|network| network.ended_faults.clone())
                 .collect(),
             idle: self.last_activity.map(|at| at.elapsed().into()).unwrap_or_default(),
+            elapsed: self.started.elapsed().into(),
         }
     }
 }

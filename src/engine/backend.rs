@@ -7,7 +7,7 @@
 //! A method that injects a fault does not check its effect. The `probe_*` methods, [`Nodes::state`] and
 //! [`Volumes::digests`] do, through the operating system or the cluster rather than the code that injected the fault.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -301,6 +301,11 @@ pub trait Nodes: Send + Sync {
         _directory: &'a Path,
     ) -> BoxFuture<'a, Result<ExecOutput, InfraError>> {
         Box::pin(async move { Err(unsupported("run commands on the host")) })
+    }
+
+    /// Returns the SHA-256 checksums of the programs that a node's processes execute; empty if they are unknown.
+    fn executables<'a>(&'a self, _node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+        Box::pin(async move { Ok(BTreeSet::new()) })
     }
 
     /// Measures the running processes of all nodes and services. Omits those that are down or cannot be measured.

@@ -10,6 +10,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
+use backon::{ExponentialBuilder, Retryable as _};
 use sha2::{Digest as _, Sha256};
 use trialnet_chain::Chain;
 use trialnet_model::definition::spec::Program;
@@ -22,6 +23,10 @@ use crate::prepare::run_blocking;
 
 /// How long a server may take to accept the connection or to send more data.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Four more attempts within about eight seconds, unless the server asks for longer pauses.
+const RETRIES: ExponentialBuilder = ExponentialBuilder::new()
+    .with_min_delay(Duration::from_millis(500))
+    .with_max_times(4);
 /// The interval for checking whether another download has released the cache.
 const LOCK_POLL: Duration = Duration::from_millis(100);
 /// The prefix of the directory in which a download is unpacked.
@@ -68,8 +73,11 @@ async fn add_to_cache(download: &Download) -> Result<(), InfraError> {
     if entry.is_dir() {
         return Ok(());
     }
-    let mut file = tempfile::tempfile_in(cache).map_err(unwritable)?;
-    receive(download, |chunk| file.write_all(chunk).map_err(unwritable)).await?;
+    let received = (|| receive(download, cache, unwritable))
+        .retry(RETRIES)
+        .when(|failure| failure.is_transient)
+        .adjust(|failure, delay| delay.map(|delay| failure.retry_after.unwrap_or(delay)));
+    let file = Box::pin(received).await.map_err(|failure| failure.error)?;
     // Not in a task of its own, which an interrupted process would abandon with its temporary directory.
     run_blocking(|| {
         let partial = tempfile::Builder::new().prefix(PARTIAL).tempdir_in(cache);
@@ -106,27 +114,71 @@ async fn lock_cache(cache: &Path) -> io::Result<File> {
     Ok(directory)
 }
 
-/// Passes the content of a download to `write`, and then verifies its checksum.
+/// A failed attempt to download a file.
+struct Failure {
+    error: InfraError,
+    /// Whether another attempt may succeed.
+    is_transient: bool,
+    /// How long the server has asked to wait.
+    retry_after: Option<Duration>,
+}
+
+impl From<InfraError> for Failure {
+    fn from(error: InfraError) -> Self {
+        Self {
+            error,
+            is_transient: false,
+            retry_after: None,
+        }
+    }
+}
+
+impl Failure {
+    fn of_transport(message: &str, error: reqwest::Error) -> Self {
+        let is_transient = !error.is_builder() && !error.is_redirect();
+        let error = InfraError::new(InfraCode::Download, message).caused_by(error.without_url());
+        Self {
+            is_transient,
+            ..error
+                .with_help("check the network and the proxy variables, and try again")
+                .into()
+        }
+    }
+
+    fn of_status(response: &reqwest::Response) -> Self {
+        let status = response.status();
+        let is_transient = status.is_server_error() || matches!(status.as_u16(), 408 | 429);
+        let error = InfraError::new(InfraCode::Download, format!("the server responded with {status}"));
+        let header = response.headers().get(reqwest::header::RETRY_AFTER);
+        let seconds = header.and_then(|value| value.to_str().ok()?.parse().ok());
+        Self {
+            error: error.with_help(if is_transient { "try again later" } else { "check `url`" }),
+            is_transient,
+            retry_after: seconds.map(|seconds| Duration::from_secs(seconds).min(IDLE_TIMEOUT)),
+        }
+    }
+}
+
+/// Receives a download in a file without a name in `directory`, and verifies its checksum. `unwritable` describes a
+/// failure of that file.
 async fn receive(
     download: &Download,
-    mut write: impl FnMut(&[u8]) -> Result<(), InfraError>,
-) -> Result<(), InfraError> {
-    let failed = |message: &str, error: reqwest::Error| {
-        let error = InfraError::new(InfraCode::Download, message).caused_by(error.without_url());
-        error.with_help("check the network and the proxy variables, and try again")
-    };
-    let client = create_client().map_err(|error| failed("cannot create an HTTP client", error))?;
+    directory: &Path,
+    unwritable: impl Fn(io::Error) -> InfraError + Copy,
+) -> Result<File, Failure> {
+    let client = create_client().map_err(|error| Failure::of_transport("cannot create an HTTP client", error))?;
     let response = client.get(&download.url).send().await;
-    let mut response = response.map_err(|error| failed("the request failed", error))?;
+    let mut response = response.map_err(|error| Failure::of_transport("the request failed", error))?;
     if !response.status().is_success() {
-        let message = format!("the server responded with {}", response.status());
-        return Err(InfraError::new(InfraCode::Download, message).with_help("check `url`"));
+        return Err(Failure::of_status(&response));
     }
     let label = format!("downloading {}", download.file_name());
     let progress = response.content_length().map(|total| Progress::start(label, total));
+    let mut file = tempfile::tempfile_in(directory).map_err(unwritable)?;
     let mut hasher = Sha256::new();
-    while let Some(chunk) = (response.chunk().await).map_err(|error| failed("the transfer ended early", error))? {
-        write(&chunk)?;
+    let ended_early = |error| Failure::of_transport("the transfer ended early", error);
+    while let Some(chunk) = response.chunk().await.map_err(ended_early)? {
+        file.write_all(&chunk).map_err(unwritable)?;
         hasher.update(&chunk);
         if let Some(progress) = &progress {
             progress.advance(chunk.len() as u64);
@@ -136,9 +188,9 @@ async fn receive(
     if actual != download.sha256 {
         let message = format!("its SHA-256 checksum is {actual}, but `sha256` is {}", download.sha256);
         let help = "compare `url` and `sha256` with the checksums that the publisher lists";
-        return Err(InfraError::new(InfraCode::Checksum, message).with_help(help));
+        return Err(InfraError::new(InfraCode::Checksum, message).with_help(help).into());
     }
-    Ok(())
+    Ok(file)
 }
 
 /// Creates a client that follows redirects, and uses the host's proxy variables and trusted certificates.

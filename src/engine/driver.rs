@@ -18,6 +18,8 @@ use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::service::ServiceStart;
+use trialnet_model::record::crash::{ExitLog, TAIL_LABEL};
+use trialnet_model::record::process::START_MARKER;
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::Verdict;
@@ -370,7 +372,11 @@ impl RunDriver {
         let listeners = Listeners::bind(&self.plan.network.published).await?;
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         deployer.prepare_environment().await?;
-        let prepared = timeout(limit.duration(), prepare(&self.plan, self.chain, deployer)).await;
+        let prepared = timeout(
+            limit.duration(),
+            Box::pin(prepare(&self.plan, self.chain, deployer, engine)),
+        )
+        .await;
         let mut prepared = prepared.map_err(|_| late_in_backend("preparation did not finish"))??;
 
         let scratch = prepared
@@ -437,7 +443,8 @@ impl RunDriver {
             })
             .await
         {
-            let error = late(&engine.call(|dispatcher| dispatcher.describe_unready()).await);
+            let nodes = engine.call(|dispatcher| dispatcher.describe_unready()).await;
+            let error = late(&(nodes + &Box::pin(quote_unresponsive_node(&network)).await));
             return Err(match first_tx.borrow().clone() {
                 Ok(()) => error,
                 Err(cause) => error.caused_by(no_blocks(cause)),
@@ -699,4 +706,32 @@ async fn renew_leases(nodes: Arc<dyn Nodes>, engine: EngineHandle) {
         }
         tokio::time::sleep(RENEW_INTERVAL.duration()).await;
     }
+}
+
+/// Returns the last log lines of the first node that does not respond, as a suffix for the message of a start timeout.
+async fn quote_unresponsive_node(network: &Network) -> String {
+    const LINES: usize = 3;
+    const SYNC_TIMEOUT: Ms = Ms::secs(3);
+    let Some(node) = network
+        .engine
+        .query(|judge| judge.view().first_unresponsive_node())
+        .await
+    else {
+        return String::new();
+    };
+    drop(timeout(SYNC_TIMEOUT.duration(), network.ops.nodes.sync_logs(&node)).await);
+    let definition = network.chain.definition(&network.plan.network);
+    let Some(component) = definition.components.get(definition.question().component) else {
+        return String::new();
+    };
+    let log = ExitLog::from_file(&network.ops.nodes.log(&node, &component.name), 0);
+    let mut lines = log.unwrap_or_default().tail();
+    lines.retain(|line| !line.is_empty() && !line.starts_with(START_MARKER));
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!(
+        "{TAIL_LABEL}{node}: {}",
+        lines[lines.len().saturating_sub(LINES)..].join(" | ")
+    )
 }

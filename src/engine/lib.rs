@@ -11,6 +11,7 @@
 mod access;
 pub mod backend;
 mod before_stop;
+mod binaries;
 mod blocks;
 mod closing;
 mod control;

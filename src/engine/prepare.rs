@@ -21,7 +21,7 @@ use trialnet_model::plan::inputs::Difference;
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::quorum::effects;
-use trialnet_model::record::Query;
+use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Capability, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode};
 use trialnet_observer::pod::{ClientSource, Settings as ObserverSettings};
@@ -29,6 +29,8 @@ use trialnet_state::{Manifest, hash_copied_genesis};
 use trialnet_tasks::try_join_all;
 
 use crate::backend::{Deployer, Observer};
+use crate::binaries::{BinaryVersions, Questions};
+use crate::dispatcher::EngineHandle;
 use crate::links::all_links;
 use crate::objects::ObjectVariables;
 
@@ -48,6 +50,7 @@ pub(crate) struct Prepared {
     pub(crate) inputs: Option<RenderInputs>,
     pub(crate) upgrade_specs: Mutex<Arc<UpgradeSpecs>>,
     pub(crate) objects: ObjectVariables,
+    pub(crate) versions: BinaryVersions,
 }
 
 impl Prepared {
@@ -59,10 +62,24 @@ impl Prepared {
         step: &Step,
         chain: &dyn Chain,
         deployer: &dyn Deployer,
+        engine: &EngineHandle,
     ) -> Result<(), InfraError> {
         let Some(RenderInputs { addresses, outputs, .. }) = &self.inputs else {
             return Ok(());
         };
+        let questions = Questions {
+            plan,
+            chain,
+            deployer,
+            engine,
+            addresses,
+            outputs,
+        };
+        let steps = std::slice::from_ref(step);
+        tokio::try_join!(
+            questions.ask_versions(steps, &self.versions),
+            questions.check_config(steps, false)
+        )?;
         if let Action::Upgrade(upgrade) = &step.action {
             let render = |plan: &Plan| render_network(chain, plan, addresses, outputs);
             let specs = run_blocking(|| render_upgrades(plan, &self.rendered, chain.info().halt_key, render));
@@ -85,9 +102,7 @@ impl Prepared {
                 )
                 .await?;
             let shared = NetworkVariables::new(chain, plan, addresses, outputs).shared;
-            self.objects
-                .check_steps(std::slice::from_ref(step), deployer, &shared)
-                .await?;
+            self.objects.check_steps(steps, deployer, &shared).await?;
         }
         Ok(())
     }
@@ -101,6 +116,8 @@ pub(crate) struct RenderInputs {
     pub(crate) outputs: BTreeMap<String, JobOutput>,
     /// The configuration keys that the chain detected from `outputs`, and those that contain an account's address.
     detected: BTreeMap<String, serde_json::Value>,
+    /// The version strings that nodes report, by the scenario's name for the version.
+    reported: BTreeMap<String, String>,
     /// The configuration keys in which nodes differ from the others, by node name.
     pub(crate) settings: BTreeMap<NodeName, BTreeMap<String, serde_json::Value>>,
     /// The numbers of trialnet's accounts, if a conversion has created them.
@@ -113,10 +130,15 @@ impl RenderInputs {
         self.addresses.clone()
     }
 
-    /// Returns `plan` with the configuration keys that the chain detected.
+    /// Returns `plan` with the configuration keys that the chain detected, and the versions that its binaries stated.
     pub(crate) fn complete_plan(&self, plan: &Plan) -> Plan {
         let mut plan = plan.clone();
         plan.network.config.extend(self.detected.clone());
+        for (name, version) in &mut plan.versions {
+            if let Some(reported) = self.reported.get(name) {
+                version.reported_version = Some(reported.clone());
+            }
+        }
         for node in &mut plan.network.nodes {
             node.config
                 .extend(self.settings.get(&node.name).cloned().unwrap_or_default());
@@ -136,7 +158,12 @@ impl RenderInputs {
 }
 
 /// Reserves addresses, runs the chain's setup jobs, and generates each node's files. Starts no node.
-pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deployer) -> Result<Prepared, InfraError> {
+pub(crate) async fn prepare(
+    plan: &Plan,
+    chain: &dyn Chain,
+    deployer: &dyn Deployer,
+    engine: &EngineHandle,
+) -> Result<Prepared, InfraError> {
     if !plan.network_has(Capability::StartedByRun) {
         return prepare_existing_nodes(plan, chain, deployer).await;
     }
@@ -148,7 +175,23 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
         (addresses.time, outputs, saved_digest) = (manifest.time, manifest.outputs, manifest.genesis_digest);
     }
     let outputs = run_jobs(plan, chain, deployer, &addresses, outputs).await?;
+    let versions = BinaryVersions::default();
+    let questions = Questions {
+        plan,
+        chain,
+        deployer,
+        engine,
+        addresses: &addresses,
+        outputs: &outputs,
+    };
+    tokio::try_join!(
+        questions.ask_versions(&plan.steps, &versions),
+        questions.check_config(&plan.steps, true)
+    )?;
     let mut inputs = RenderInputs {
+        reported: (plan.versions.keys())
+            .filter_map(|name| Some((name.clone(), versions.reported(plan, name)?)))
+            .collect(),
         addresses: addresses.clone(),
         detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
         settings: (plan.network.differing_nodes(Difference::Settings))
@@ -171,6 +214,9 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
         );
         return Err(error.with_help("restore the file, or start a new network"));
     }
+    for notice in &rendered.notices {
+        engine.record(Record::Warning(notice.clone()));
+    }
     let upgrade_specs =
         render_upgrades(plan, &rendered, chain.info().halt_key, render).context(InfraCode::Render, RENDER_FAILED)?;
     // Detect missing binaries before anything runs. State sync nodes and services get new files when they start, and a
@@ -184,6 +230,7 @@ pub(crate) async fn prepare(plan: &Plan, chain: &dyn Chain, deployer: &dyn Deplo
     let objects = ObjectVariables::prepare(plan, chain, deployer, &addresses, &inputs.outputs).await?;
     Ok(Prepared {
         objects,
+        versions,
         rendered,
         inputs: Some(inputs),
         upgrade_specs: Mutex::new(Arc::new(upgrade_specs)),

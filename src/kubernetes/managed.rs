@@ -272,7 +272,9 @@ impl Deployer for Kubernetes {
                 env.api.enforce_quota(&objects::quota(specs, &options)?).await?;
             }
             Box::pin(self.create_objects(env, &pods, specs, objects)).await?;
+            network.start_uploads();
             if !deployed.is_empty() {
+                Box::pin(network.wait_for_genesis_server(env)).await?;
                 Box::pin(groups::create(env, &pods, &changes)).await?;
             }
             Box::pin(relays::connect(env, &pods, &remote)).await?;

@@ -386,8 +386,7 @@ pub(crate) fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, I
     })))
 }
 
-/// Builds the objects of each node, in apply order. Skips the nodes that the user's own objects deploy; if there are
-/// any, no pod has link proxies.
+/// Builds the objects of each node, in apply order. Skips the nodes that the user's own objects deploy.
 ///
 /// # Errors
 /// If a spec cannot become a pod: a name is not a DNS label, the user is root, the files do not fit into its volume,
@@ -400,8 +399,7 @@ pub fn nodes(
 ) -> Result<Vec<Manifest>, InfraError> {
     let (mut objects, mut shared_files) = (Vec::new(), BTreeSet::new());
     let mut file_names = files::FileNames::default();
-    let proxied = links.iter().filter(|_| options.settings.deployed.is_empty());
-    let mut outbound = proxied.cloned().into_group_map_by(|link| link.from.clone());
+    let mut outbound = links.iter().cloned().into_group_map_by(|link| link.from.clone());
     for spec in specs.iter().filter(|spec| !options.settings.is_deployed(&spec.name)) {
         validate_spec(spec, addresses, &options.scope)?;
         let links = outbound.remove(&spec.name).unwrap_or_default();
@@ -444,7 +442,7 @@ pub fn network(
 }
 
 /// Builds the Service that gives a node a stable address. It also routes to a pod that is not ready, since peers
-/// discover each other through it.
+/// discover each other through it. If nodes dial by name, it is headless, so that its name resolves to the pod.
 pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
     // The API rejects a Service without ports, and such a node has no inbound connections.
     if ports.is_empty() {
@@ -462,6 +460,7 @@ pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Opt
         "metadata": node_meta(node, options),
         "spec": {
             "type": "ClusterIP",
+            "clusterIP": options.settings.dial_by_name.then_some("None"),
             "publishNotReadyAddresses": true,
             "selector": options.select_pods(json!({ NODE: node })),
             "ports": exposed,
@@ -474,6 +473,7 @@ pub(crate) fn peer_service(node: &str, ports: BTreeMap<&str, u16>, options: &Opt
     let mut service = node_service(node, ports, options)?;
     service.value["metadata"]["name"] = options.scope.name(&format!("{node}-peers")).into();
     service.value["spec"]["type"] = "NodePort".into();
+    service.value["spec"].as_object_mut()?.remove("clusterIP");
     Some(service)
 }
 
@@ -604,9 +604,10 @@ fn is_dns_label(text: &str, longest: usize) -> bool {
         && text.chars().all(is_allowed)
 }
 
-/// Converts `name` to a valid container port name: at most 15 letters, digits and dashes.
+/// Converts `name` to a valid container port name: at most 15 letters, digits and single dashes.
 fn port_name(name: &str) -> String {
-    let name = name.replace(|char: char| !char.is_ascii_alphanumeric(), "-");
+    let words = name.split(|char: char| !char.is_ascii_alphanumeric());
+    let name = words.filter(|word| !word.is_empty()).join("-");
     name[..name.len().min(15)].trim_matches('-').to_ascii_lowercase()
 }
 

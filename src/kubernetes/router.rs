@@ -1,6 +1,6 @@
 //! Combines the operations of several backends, each of which has some of a network's nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -94,6 +94,10 @@ impl Nodes for Router {
 
     fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move { self.of(node).nodes.state(node).await })
+    }
+
+    fn executables<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+        self.of(node).nodes.executables(node)
     }
 
     fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {

@@ -1,12 +1,13 @@
 //! The operations on the nodes, links and volumes of a local run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use trialnet_agent::data::{corrupt, files, snapshots};
 use trialnet_agent::net::proxy::LinkRateLimit;
+use trialnet_agent::process::executables::hash_executables;
 use trialnet_agent::runner::{self, Task};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
@@ -105,6 +106,16 @@ impl Nodes for Local {
                 let components = tracked.spec.components.iter().map(state).collect();
                 NodeState { components }
             })
+        })
+    }
+
+    fn executables<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+        Box::pin(async move {
+            let mut components = self.state(node).await?.components;
+            components.retain(|component| component.run != ExecutionState::Gone);
+            let pids = components.into_iter().filter_map(|component| component.pid);
+            let hashed = trialnet_tasks::spawn_blocking(move || pids.flat_map(hash_executables).collect()).await;
+            hashed.map_err(|error| InfraError::new(InfraCode::Internal, error.to_string()))
         })
     }
 

@@ -99,6 +99,17 @@ impl Definition {
         main.map_or("", |component| &component.version)
     }
 
+    /// Returns a job without a name and commands, for a question to the program of the component with the port `rpc`.
+    #[must_use]
+    pub fn question(&self) -> Job {
+        let serves_rpc = |component: &Component| component.ports.contains_key("rpc");
+        Job {
+            component: self.components.iter().position(serves_rpc).unwrap_or_default(),
+            timeout: Ms::secs(20),
+            ..Job::default()
+        }
+    }
+
     /// Returns whether trialnet must send requests for the chain to make blocks.
     #[must_use]
     pub const fn needs_block_requests(&self) -> bool {

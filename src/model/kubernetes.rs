@@ -4,6 +4,7 @@ pub mod labels;
 pub mod objects;
 pub mod placement;
 pub mod quantity;
+pub mod yaml;
 
 use std::collections::BTreeMap;
 
@@ -45,6 +46,9 @@ pub struct Kubernetes {
     /// Whether proxies or packet rules apply the faults that cut or delay links.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub link_faults: LinkFaults,
+    /// Whether nodes dial the DNS names of their peers' pods, instead of addresses that never change.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub dial_by_name: bool,
     /// The groups whose pods come from the user's own objects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deployed: Vec<DeployedGroup>,

@@ -325,10 +325,10 @@ impl Plan {
     }
 
     /// Returns the nodes and services whose data belongs to a saved state: the permanent nodes, and all
-    /// services but gateways.
+    /// services but trialnet's own.
     pub fn lasting_names(&self) -> impl Iterator<Item = &NodeName> {
         let nodes = self.network.permanent_nodes();
-        let services = self.services.iter().filter(|service| !service.is_gateway);
+        let services = self.services.iter().filter(|service| !service.is_builtin());
         (nodes.map(|node| &node.name)).chain(services.map(|service| &service.name))
     }
 

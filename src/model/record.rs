@@ -105,6 +105,13 @@ pub enum Record {
     Ready,
     /// A step was sent to the run, and is now the last step of its plan.
     StepSent(Box<crate::plan::sent::SentStep>),
+    /// The binary of a version has stated which version its nodes will report.
+    BinaryVersion {
+        /// The scenario's name for the version.
+        name: String,
+        /// The binary's answer; empty if it has none.
+        reported: String,
+    },
     /// The run has failed, and its network stays up for inspection. The records end without a teardown.
     Held,
     /// A message about something that trialnet did or found, which may explain a failure. The judge ignores it.
@@ -631,6 +638,7 @@ impl Record {
             | Self::Phase(_)
             | Self::Ready
             | Self::StepSent(_)
+            | Self::BinaryVersion { .. }
             | Self::Held
             | Self::Warning(_)
             | Self::Input { .. }

@@ -1,4 +1,4 @@
-//! CometBFT's RPC protocol (0.37, 0.38, 1.0), which the devnode also implements.
+//! CometBFT's RPC protocol (0.37 and later), which the devnode also implements.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,8 +17,6 @@ use crate::{
 
 /// The maximum size of a `/status` response in bytes. It is below [`MAX_BODY`] because status is polled very often.
 const MAX_STATUS: usize = 256 * 1024;
-/// The maximum size of a `/block` response in bytes: a block of the default maximum size, 21 MiB, in base64.
-const MAX_BLOCK: usize = 32 * 1024 * 1024;
 /// The number of validators requested per page of `/validators`.
 const PAGE: usize = 100;
 const MAX_PAGES: usize = 100;
@@ -115,26 +113,31 @@ impl CometClient {
 
     /// Returns the data that the application returned for the committed transaction with this `hash`.
     pub async fn tx_data(&self, hash: &str) -> Result<Vec<u8>, RpcError> {
-        let TxResult { tx_result, .. } = self.get("tx", &[("hash", format!("0x{hash}"))]).await?;
+        let TxResult { tx_result, .. } = self.stream("tx", ("hash", format!("0x{hash}"))).await?;
         decode_base64(&tx_result.data.unwrap_or_default())
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str, query: &[(&str, String)]) -> Result<T, RpcError> {
+        let max_bytes = if path == "status" { MAX_STATUS } else { MAX_BODY };
+        let (.., received) = self.connection.fetch(self.build_get(path, query)?, max_bytes).await?;
+        received.decode(parse)
+    }
+
+    /// Like [`Self::get`], for a response that grows with a block, and of which `T` keeps little.
+    async fn stream<T>(&self, path: &str, query: (&str, String)) -> Result<T, RpcError>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        self.connection.stream_result(self.build_get(path, &[query])?).await
+    }
+
+    fn build_get(&self, path: &str, query: &[(&str, String)]) -> Result<reqwest::RequestBuilder, RpcError> {
         let mut url = self.connection.base.clone();
         url.set_path(path);
         if !query.is_empty() {
             url.query_pairs_mut().extend_pairs(query);
         }
-        let max_bytes = match path {
-            "status" => MAX_STATUS,
-            "block" => MAX_BLOCK,
-            _ => MAX_BODY,
-        };
-        let (.., received) = self
-            .connection
-            .fetch(self.connection.http()?.get(url), max_bytes)
-            .await?;
-        received.decode(parse)
+        Ok(self.connection.http()?.get(url))
     }
 }
 
@@ -199,7 +202,7 @@ impl NodeClient for CometClient {
 
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
         Box::pin(async move {
-            let result: BlockResults = match self.get("block_results", &[("height", height.to_string())]).await {
+            let result: BlockResults = match self.stream("block_results", ("height", height.to_string())).await {
                 // With `discard_abci_responses`, the node has only its latest state.
                 Err(RpcError::Refused { message, .. }) if message.contains("not persisting") => return Ok(None),
                 result => result?,
@@ -211,7 +214,7 @@ impl NodeClient for CometClient {
 
     fn double_signs(&self, height: u64) -> RpcFuture<'_, Vec<DoubleSign>> {
         Box::pin(async move {
-            let BlockResult { block } = self.get("block", &[("height", height.to_string())]).await?;
+            let BlockResult { block } = self.stream("block", ("height", height.to_string())).await?;
             let mut found = Vec::new();
             for TypedEvidence { value } in block.evidence.evidence {
                 // Evidence of an attack on a light client lists validators, and that of a duplicate vote has a vote.
@@ -340,13 +343,9 @@ impl NodeClient for CometClient {
 
     fn block_txs(&self, height: u64) -> RpcFuture<'_, BlockTxs> {
         Box::pin(async move {
-            let BlockResult { block } = self.get("block", &[("height", height.to_string())]).await?;
-            let mut txs = Vec::new();
-            for tx in &block.data.txs {
-                txs.push(hex::encode_upper(Sha256::digest(decode_base64(tx)?)));
-            }
+            let BlockResult { block } = self.stream("block", ("height", height.to_string())).await?;
             Ok(BlockTxs {
-                txs,
+                txs: block.data.txs.into_iter().map(|tx| tx.0).collect(),
                 ..BlockTxs::default()
             })
         })
@@ -354,7 +353,7 @@ impl NodeClient for CometClient {
 
     fn tx_results<'a>(&'a self, height: u64, _block: &'a BlockTxs) -> RpcFuture<'a, Vec<bool>> {
         Box::pin(async move {
-            let result: TxsResults = self.get("block_results", &[("height", height.to_string())]).await?;
+            let result: TxsResults = self.stream("block_results", ("height", height.to_string())).await?;
             check_height("the results of block", height, result.height.0)?;
             Ok(result.txs_results.iter().map(|result| result.code.0 == 0).collect())
         })
@@ -362,7 +361,7 @@ impl NodeClient for CometClient {
 
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
-            match self.get("tx", &[("hash", format!("0x{hash}"))]).await {
+            match self.stream("tx", ("hash", format!("0x{hash}"))).await {
                 Ok(TxResult { height: Number(0), .. }) => Ok(None),
                 Ok(TxResult { height, tx_result }) => Ok(Some(Committed {
                     height: height.0,
@@ -422,8 +421,7 @@ fn decode_base64(text: &str) -> Result<Vec<u8>, RpcError> {
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    let result = from_json::<Response<T>>(body)?.into_result()?;
-    result.ok_or_else(|| RpcError::invalid_response("the response has neither result nor error"))
+    from_json::<Response<T>>(body)?.require_result()
 }
 
 #[derive(Deserialize)]
@@ -490,7 +488,20 @@ struct Block {
 #[derive(Default, Deserialize)]
 struct BlockData {
     #[serde(deserialize_with = "nullable")]
-    txs: Vec<String>,
+    txs: Vec<TxHash>,
+}
+
+/// The hash of a transaction that a response has in base64.
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct TxHash(String);
+
+impl TryFrom<String> for TxHash {
+    type Error = RpcError;
+
+    fn try_from(tx: String) -> Result<Self, RpcError> {
+        Ok(Self(hex::encode_upper(Sha256::digest(decode_base64(&tx)?))))
+    }
 }
 
 #[derive(Deserialize)]
@@ -564,7 +575,13 @@ struct BlockResults {
 struct TxsResults {
     height: Number,
     #[serde(deserialize_with = "nullable")]
-    txs_results: Vec<ExecResult>,
+    txs_results: Vec<ResultCode>,
+}
+
+#[derive(Deserialize)]
+struct ResultCode {
+    #[serde(default)]
+    code: Number,
 }
 
 /// The JSON wrapper around the application's response in `/abci_info` and `/abci_query`.

@@ -179,9 +179,12 @@ impl Connection {
 
     /// Sends a JSON-RPC call, or a batch of calls.
     pub(crate) async fn post_json(&self, body: &Value) -> Result<Received, RpcError> {
-        let request = self.http()?.post(self.url(&self.call_path)).json(body);
-        let (.., received) = self.fetch(request, MAX_BODY).await?;
+        let (.., received) = self.fetch(self.build_call(body)?, MAX_BODY).await?;
         Ok(received)
+    }
+
+    pub(crate) fn build_call(&self, body: &Value) -> Result<RequestBuilder, RpcError> {
+        Ok(self.http()?.post(self.url(&self.call_path)).json(body))
     }
 
     /// Calls a JSON-RPC method once with each of `params`, in one request. Returns the result of each call.
@@ -328,7 +331,7 @@ impl Connection {
     }
 
     /// Replaces a connection error with the failure that the port-forward recorded, if any, which is more specific.
-    fn attribute_error(&self, error: RpcError) -> RpcError {
+    pub(crate) fn attribute_error(&self, error: RpcError) -> RpcError {
         let known = self.port_forward.as_ref().and_then(PortForwardStatus::last_failure);
         match (error.to_failure().0, known) {
             // The port-forward has responded to this request's probes, so only another connection is still opening.
@@ -341,9 +344,9 @@ impl Connection {
     }
 }
 
-/// Sends a request and returns the response and its body. An HTTP error status is not a failure, because CometBFT sends
-/// its JSON-RPC errors with status 500.
-async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Fetched, RpcError> {
+/// Sends a request, and returns the response with its [`Received::source`]. An HTTP error status is not a failure,
+/// because CometBFT sends its JSON-RPC errors with status 500.
+pub(crate) async fn send(request: RequestBuilder) -> Result<(reqwest::Response, String), RpcError> {
     let response = request.send().await.map_err(|error| transport_error(&error))?;
     let status = response.status();
     if status.is_redirection() {
@@ -351,6 +354,13 @@ async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Fetched, Rpc
         return Err(RpcError::invalid_response(detail));
     }
     let source = format!("HTTP {status} for {}", response.url().path());
+    Ok((response, source))
+}
+
+/// Sends a request, and returns the response and its body.
+async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Fetched, RpcError> {
+    let (response, source) = send(request).await?;
+    let status = response.status();
     let mut headers = response.headers().clone();
     let mut frames = reqwest::Body::from(response);
     let mut body = Vec::new();
@@ -371,7 +381,7 @@ async fn fetch(request: RequestBuilder, max_bytes: usize) -> Result<Fetched, Rpc
     Ok((status, headers, Received { source, body }))
 }
 
-fn transport_error(error: &reqwest::Error) -> RpcError {
+pub(crate) fn transport_error(error: &reqwest::Error) -> RpcError {
     #[cfg(feature = "tls")]
     if let Some(rejected) = tls::find_certificate_error(error) {
         return rejected;

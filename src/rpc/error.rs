@@ -12,6 +12,8 @@ pub const METHOD_NOT_FOUND: i64 = -32601;
 /// The maximum size of a response body, in bytes.
 pub const MAX_BODY: usize = 8 * 1024 * 1024;
 
+const TOO_LARGE: &str = "the response exceeds trialnet's limit of";
+
 /// The error of an RPC request: the node gave no valid response, or it responded with an error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
@@ -59,7 +61,7 @@ impl RpcError {
             // 14 is gRPC's UNAVAILABLE. The HTTP statuses are those of a timeout, a rate limit and an unavailable server.
             Self::Refused { code, .. } => !matches!(*code, METHOD_NOT_FOUND | 14 | 408 | 429 | 502..=504),
             // Some nodes describe an error in a successful response.
-            Self::Failed { cause, .. } => *cause == RpcFailure::InvalidResponse && *self != Self::too_large(MAX_BODY),
+            Self::Failed { cause, detail } => *cause == RpcFailure::InvalidResponse && !detail.starts_with(TOO_LARGE),
             Self::NotFinal(_) => false,
         }
     }
@@ -76,7 +78,7 @@ impl RpcError {
     /// Returns the error for a response body that exceeds `limit` bytes, such as [`MAX_BODY`].
     #[must_use]
     pub fn too_large(limit: usize) -> Self {
-        Self::invalid_response(format!("the response exceeds trialnet's limit of {limit} bytes"))
+        Self::invalid_response(format!("{TOO_LARGE} {limit} bytes"))
     }
 
     pub(crate) fn failed(cause: RpcFailure, detail: impl fmt::Display) -> Self {

@@ -303,7 +303,10 @@ impl NodeClient for EthClient {
         Box::pin(async move {
             // By hash, because another block may have replaced this one.
             let params = json!([format!("0x{}", block.hash)]);
-            let receipts: Vec<Receipt> = match self.call("eth_getBlockReceipts", params).await {
+            let call = self
+                .connection
+                .build_call(&request(0, "eth_getBlockReceipts", &params))?;
+            let receipts: Vec<Receipt> = match self.connection.stream_result(call).await {
                 Err(RpcError::Refused {
                     code: METHOD_NOT_FOUND, ..
                 }) => self.read_each_receipt(block).await?,

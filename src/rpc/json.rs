@@ -14,10 +14,14 @@ use crate::RpcError;
 pub(crate) const MAX_NUMBER: u64 = i64::MAX.unsigned_abs();
 
 pub(crate) fn from_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcError> {
-    serde_json::from_slice(body).map_err(|error| match error.is_data() {
-        true => RpcError::invalid_response(error),
+    serde_json::from_slice(body).map_err(|error| describe_invalid(&error))
+}
+
+pub(crate) fn describe_invalid(error: &serde_json::Error) -> RpcError {
+    match error.is_data() {
+        true => RpcError::invalid_response(truncate(error.to_string())),
         false => RpcError::invalid_response("the response is not valid JSON"),
-    })
+    }
 }
 
 /// Puts quotation marks around each number in a JSON text for which `should_quote` is true.
@@ -89,13 +93,24 @@ pub(crate) fn truncate(mut text: String) -> String {
     text
 }
 
-#[derive(Deserialize)]
-struct NodeError {
-    #[serde(default)]
-    code: i64,
-    #[serde(default)]
-    message: String,
-    data: Option<String>,
+/// Converts the member `error` of a response. JSON-RPC allows any value as its `data`, and some servers send a text in
+/// place of the whole object. `None` for the values with which older servers say that there is no error.
+fn parse_error(error: &Value) -> Option<RpcError> {
+    if error.is_null() || *error == "" || *error == false {
+        return None;
+    }
+    let as_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let parts = [&error["message"], &error["data"]]
+        .into_iter()
+        .filter(|part| !part.is_null());
+    let message = match parts.map(as_text).collect::<Vec<_>>() {
+        parts if parts.is_empty() => as_text(error),
+        parts => parts.join(": "),
+    };
+    Some(RpcError::refused(
+        as_text(&error["code"]).parse::<i64>().unwrap_or(0),
+        message,
+    ))
 }
 
 /// Builds a JSON-RPC request.
@@ -109,17 +124,20 @@ pub(crate) struct Response<T = Value> {
     #[serde(default)]
     pub(crate) id: Value,
     result: Option<T>,
-    error: Option<NodeError>,
+    #[serde(default)]
+    error: Value,
 }
 
 impl<T> Response<T> {
+    /// Returns the response's result, which must not be `null`, or its error.
+    pub(crate) fn require_result(self) -> Result<T, RpcError> {
+        let result = self.into_result()?;
+        result.ok_or_else(|| RpcError::invalid_response("the response has neither result nor error"))
+    }
+
     /// Returns the response's result, or its error. `None` is a `null` result: the requested item does not exist.
     pub(crate) fn into_result(self) -> Result<Option<T>, RpcError> {
-        let Some(NodeError { code, message, data }) = self.error else {
-            return Ok(self.result);
-        };
-        let data = data.map(|data| format!(": {data}")).unwrap_or_default();
-        Err(RpcError::refused(code, message + &data))
+        parse_error(&self.error).map_or(Ok(self.result), Err)
     }
 }
 
@@ -176,6 +194,8 @@ impl TryFrom<Value> for Number {
 /// Parses a JSON number, or a string with a decimal or `0x` hex number, of at most [`MAX_NUMBER`].
 pub(crate) fn number(value: &Value) -> Result<u64, RpcError> {
     let number = match value {
+        // Rust's parser accepts a sign.
+        Value::String(text) if text.contains('+') => None,
         Value::String(text) => match text.strip_prefix("0x") {
             Some(digits) => u64::from_str_radix(digits, 16).ok(),
             None => text.parse().ok(),
@@ -203,4 +223,36 @@ pub(crate) fn check_height(item: &str, requested: u64, received: u64) -> Result<
     }
     let detail = format!("requested {item} {requested}, but received {item} {received}");
     Err(RpcError::invalid_response(detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_error_is_the_nodes_refusal() {
+        for (error, code, message) in [
+            (json!({ "code": -5, "message": "no", "data": "why" }), -5, "no: why"),
+            (
+                json!({ "code": 3, "message": "no", "data": { "a": 1 } }),
+                3,
+                r#"no: {"a":1}"#,
+            ),
+            (json!({ "code": "7", "message": null, "data": [1] }), 7, "[1]"),
+            (json!({ "name": "UNKNOWN_BLOCK" }), 0, r#"{"name":"UNKNOWN_BLOCK"}"#),
+            (json!("not found"), 0, "not found"),
+        ] {
+            let body = json!({ "id": 1, "error": error }).to_string();
+            assert_eq!(
+                parse_result(body.as_bytes()),
+                Err(RpcError::refused(code, message.to_owned()))
+            );
+        }
+        assert_eq!(parse_result(br#"{ "result": 1, "error": null }"#), Ok(json!(1)));
+    }
+
+    #[test]
+    fn a_number_has_no_sign() {
+        assert!(number(&json!("+5")).is_err() && number(&json!("0x+5")).is_err());
+    }
 }

@@ -17,6 +17,7 @@ pub mod prometheus;
 mod protocol;
 mod query;
 mod request;
+mod stream;
 mod tls;
 
 use std::fmt;

@@ -159,6 +159,9 @@ tables! {
         quota: Named<String>,
         /// How link faults such as `partition`, `isolate` and `delay` are injected. Default: "proxies".
         link_faults: LinkFaults,
+        /// Whether nodes dial their peers by DNS names that resolve to the pods, so that a replaced pod has a new
+        /// address. Implies `link_faults = "packets"`. Default: false.
+        dial_by_name: bool,
         /// An existing namespace to run in, which other workloads and runs may share. Default: a new one for each run.
         namespace: String,
         /// Images to use instead of binaries on the host, by the file name of the `binary`, for example

@@ -1,7 +1,8 @@
 //! The scenario of a run in progress, which grows by the steps that are sent to it.
 //!
 //! A sent step has no validator of its own. It is appended to the steps that have begun, and that scenario is compiled
-//! like any other. So a step means the same from any source, and the text of the scenario replays the run.
+//! like any other. So a step means the same from any source, and the text of the scenario replays the run. Old steps
+//! that have only observed the network count as the time that they took, so a test can poll as long as it likes.
 
 mod preparation;
 mod settings;
@@ -17,7 +18,7 @@ use toml_edit::Table;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::normalize;
 use trialnet_model::plan::sent::SentStep;
-use trialnet_model::{Ms, Plan};
+use trialnet_model::{Action, Condition, Ms, Plan, Step};
 
 use self::settings::Settings;
 pub use self::settings::{PreparedNodes, PreparedResource};
@@ -34,6 +35,8 @@ const STEP_NAME: &str = "the step";
 const SCENARIO_NAME: &str = "the prepared scenario";
 /// The precision of the pauses between replayed steps.
 const DELAY_PRECISION: Ms = Ms(100);
+/// How many steps at the end of a sequence of observations are validated again with each sent step.
+const KEPT_OBSERVATIONS: usize = 4;
 /// The largest valid `timeouts.run`.
 const MAX_RUN_TIME: Ms = Ms::secs(24 * 60 * 60);
 
@@ -61,6 +64,8 @@ pub struct Position {
     pub planned_steps: usize,
     /// The time since a step last began or ended, or else since the network became ready.
     pub idle: Ms,
+    /// The time since the run began.
+    pub elapsed: Ms,
     /// The IDs of the faults whose revert has been verified, or that were skipped.
     pub ended_faults: BTreeSet<String>,
 }
@@ -77,6 +82,8 @@ pub struct Draft {
     /// The step, after any steps that stand for the events since the previous one.
     texts: Vec<StepText>,
     planned_steps: usize,
+    /// The time since the run began at which the pause before the step began.
+    since: Ms,
 }
 
 /// The text of a sent step, and its place among the file's steps.
@@ -88,12 +95,31 @@ struct Entry {
     section: Option<String>,
     /// Whether the step has failed before its action, so that later steps must not count on its effect.
     was_skipped: bool,
+    /// If the step only observes the network, the time since the run began at which its pause began.
+    observes_since: Option<Ms>,
 }
 
 /// A step of a script, by where it comes from.
 enum Origin<'a> {
     File(&'a StepText),
     Sent(&'a Entry),
+}
+
+impl<'a> Origin<'a> {
+    /// Returns the step's text, unless it has failed before its action.
+    fn begun_text(&self) -> Option<&'a StepText> {
+        match self {
+            Self::File(planned) => Some(planned),
+            Self::Sent(entry) => (!entry.was_skipped).then_some(&entry.text),
+        }
+    }
+
+    fn observes_since(&self) -> Option<Ms> {
+        match self {
+            Self::File(_) => None,
+            Self::Sent(entry) => entry.observes_since,
+        }
+    }
 }
 
 /// The scenario of a run in progress.
@@ -166,11 +192,7 @@ impl Script {
         }
 
         // The quorum analysis of a step that has begun must not block the later ones.
-        let begun = self.begun_steps(position);
-        let mut earlier: Vec<_> = begun
-            .into_iter()
-            .map(StepText::to_table_without_quorum_errors)
-            .collect();
+        let mut earlier = self.earlier_tables(position);
         earlier.extend(texts.iter().map(StepText::to_table));
         let index = earlier.len();
         let compiled = self
@@ -197,6 +219,7 @@ impl Script {
             warnings,
             texts,
             planned_steps: position.planned_steps,
+            since: position.elapsed.since(position.idle),
         })
     }
 
@@ -214,6 +237,7 @@ impl Script {
     /// `false` for a step that the command of another step has sent, because a replay runs that command again.
     pub fn commit(&mut self, draft: Draft, is_replayed: bool) -> usize {
         self.plans[draft.network].add_step(&draft.step);
+        let observes_since = is_observation(&draft.step.step).then_some(draft.since);
         for text in draft.texts {
             let omitted = self.sent.iter().filter(|entry| entry.section.is_none());
             let needs_omitted = omitted.filter_map(|entry| entry.text.id()).any(|id| text.refers_to(id));
@@ -226,6 +250,7 @@ impl Script {
                 planned_steps: draft.planned_steps,
                 section,
                 was_skipped: false,
+                observes_since,
             });
         }
         self.sent.len() - 1
@@ -263,15 +288,28 @@ impl Script {
 
     /// Returns the steps whose action has begun at `position`, in chronological order.
     fn begun_steps(&self, position: &Position) -> Vec<&StepText> {
-        let mut steps = Vec::new();
-        for step in self.merge_steps(position.planned_steps) {
-            match step {
-                Origin::File(planned) => steps.push(planned),
-                Origin::Sent(entry) if !entry.was_skipped => steps.push(&entry.text),
-                Origin::Sent(_) => {}
+        let steps = self.merge_steps(position.planned_steps);
+        steps.iter().filter_map(Origin::begun_text).collect()
+    }
+
+    /// Returns the steps that precede a step which is sent at `position`. In a sequence of observations, one `wait`
+    /// stands for all but the last few. The quorum analysis of a step that has begun must not block the later ones.
+    fn earlier_tables(&self, position: &Position) -> Vec<Table> {
+        let steps = self.merge_steps(position.planned_steps);
+        let mut tables = Vec::new();
+        for mut sequence in
+            steps.chunk_by(|one, next| one.observes_since().is_some() && next.observes_since().is_some())
+        {
+            if sequence.len() > KEPT_OBSERVATIONS + 1 {
+                let from = sequence[0].observes_since().unwrap_or_default();
+                sequence = &sequence[sequence.len() - KEPT_OBSERVATIONS..];
+                let time = sequence[0].observes_since().unwrap_or_default().since(from);
+                tables.push(StepText::wait(round_delay(time).max(Ms(1))).to_table());
             }
+            let begun = sequence.iter().filter_map(Origin::begun_text);
+            tables.extend(begun.map(StepText::to_table_without_quorum_errors));
         }
-        steps
+        tables
     }
 
     /// Returns the first `planned_steps` of the file and the steps that were sent meanwhile, in chronological order.
@@ -322,6 +360,17 @@ impl Script {
         let mut ids = (1..=usize::MAX).map(|number| format!("{stem}-{number}"));
         ids.find(|id| !used.contains(id.as_str()))
     }
+}
+
+/// Returns whether no later step depends on `step`, except on the time that it takes.
+fn is_observation(step: &Step) -> bool {
+    let only_reads = match &step.action {
+        // Evidence of a double sign changes a validator's power.
+        Action::Expect(expect) => !matches!(expect.condition, Condition::Evidence { .. }),
+        Action::Wait(_) | Action::Resource(_) => true,
+        _ => false,
+    };
+    only_reads && step.id.is_none() && !step.background
 }
 
 fn round_delay(delay: Ms) -> Ms {

@@ -52,6 +52,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
     let run: String = dir.to_str().unwrap().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     Spec {
         needs_fuse: false,
+        peer_names: Vec::new(),
         memory_limit: None,
         protocol: VERSION,
         run,

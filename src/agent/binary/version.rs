@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::Signal;
-use trialnet_model::plan::binary::as_version;
+use trialnet_model::plan::binary::parse_version;
 use trialnet_model::sync::lock;
 
 use crate::process::process_table;
@@ -27,7 +27,7 @@ type Build = (PathBuf, Option<SystemTime>);
 /// The answers so far. A run looks for the same binary once for each node.
 static ANSWERS: Mutex<BTreeMap<Build, Result<String, String>>> = Mutex::new(BTreeMap::new());
 
-/// Returns the version that the binary at `path` reports, such as `0.38.17`. Blocks while the binary runs.
+/// Returns the version of the binary at `path`, such as `0.38.17`. Blocks while the binary runs.
 ///
 /// # Errors
 /// The reason why the version is unknown, such as the binary's error message.
@@ -43,7 +43,9 @@ fn ask_for_version(path: &Path) -> Result<String, String> {
     for argument in ARGUMENTS {
         let (succeeded, output) = run(path, argument).map_err(|error| format!("`{argument}` failed: {error}"))?;
         if let Some(version) = parse_version(&output).filter(|_| succeeded) {
-            return Ok(version.to_owned());
+            // Some releases report the number of an earlier one, but `go install` has recorded theirs.
+            let content = std::fs::read(path).unwrap_or_default();
+            return Ok(find_module_release(&content).unwrap_or(version).to_owned());
         }
         reason = match output.trim().lines().next() {
             Some(line) => format!("`{argument}` printed \"{line:.200}\""),
@@ -83,11 +85,17 @@ fn run(path: &Path, argument: &str) -> io::Result<(bool, String)> {
     Ok((status.success(), String::from_utf8_lossy_owned(output)))
 }
 
-/// Returns the first version number in `output`, without build metadata. A pre-release keeps its suffix, so that it
-/// does not pass for the release.
-fn parse_version(output: &str) -> Option<&str> {
-    let mut words = output.split(|char: char| !char.is_ascii_alphanumeric() && !".-".contains(char));
-    words.find_map(as_version)?.split("-stable").next()
+/// Returns the release of the main module in the build information of a Go `binary`, as `go version -m` prints it.
+/// `None` if the binary was not built from a tag.
+fn find_module_release(binary: &[u8]) -> Option<&str> {
+    const MARKER: &[u8] = b"\nmod\t";
+    let start = memchr::memmem::find(binary, MARKER)? + MARKER.len();
+    let field = binary[start..].split(|byte| b"\t\n".contains(byte)).nth(1)?;
+    let release = str::from_utf8(field).ok()?.strip_prefix('v')?;
+    release
+        .split('.')
+        .all(|part| part.parse::<u32>().is_ok())
+        .then_some(release)
 }
 
 #[cfg(test)]
@@ -95,17 +103,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_is_the_first_dotted_number() {
-        for (output, expected) in [
-            ("0.38.17+d03254d35\n", Some("0.38.17")),
-            ("v25.1.0\n", Some("25.1.0")),
-            ("geth version 1.13.15-stable-c5ba367e", Some("1.13.15")),
-            ("Geth\nVersion: 1.14.0-unstable\nGo: 1.22.1", Some("1.14.0-unstable")),
-            ("built with go1.22.1\n* Version: v1.44.0/5ac2fae", Some("1.44.0")),
-            ("0.55.1-3-gabcdef0", Some("0.55.1-3-gabcdef0")),
-            ("\n", None),
+    fn the_go_module_tells_a_release_that_reports_an_earlier_one() {
+        let binary = |module: &str| format!("\0mod\t\0path\ta/cmd\nmod\ta\t{module}\th1:x=\ndep\tb\tv0.38.9\t\n");
+        for (module, expected) in [
+            ("v0.38.18", Some("0.38.18")),
+            ("v0.40.1", Some("0.40.1")),
+            ("(devel)", None),
+            ("v0.38.18-0.20270101000000-abcdef012345", None),
+            ("v0.38.18+dirty", None),
         ] {
-            assert_eq!(parse_version(output), expected, "{output}");
+            assert_eq!(find_module_release(binary(module).as_bytes()), expected, "{module}");
         }
+        assert_eq!(find_module_release(b"#!/bin/sh"), None);
     }
 }

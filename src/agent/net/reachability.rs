@@ -1,8 +1,8 @@
 //! Tests whether a pod can connect to its peers, to tell a blocked network from a chain that does not start.
 
 use std::io;
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, lookup_host};
@@ -22,6 +22,17 @@ pub struct Peer {
     /// The port that nodes dial. It is tried second, because the node would log the connection, and it is needed
     /// because a policy may allow only this port.
     pub port: u16,
+}
+
+/// Blocks until the `names` resolve, but for at most ten seconds, because a fault may have removed a pod. A pod gets
+/// its DNS record only after its containers have started, and a node may drop a peer whose name it cannot resolve.
+pub(crate) fn wait_for_names(names: &[(String, u16)]) {
+    let deadline = Instant::now() + Duration::from_secs(10);
+    for name in names {
+        while name.to_socket_addrs().is_err() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
 }
 
 /// Returns, for each peer in order, why it cannot be reached; `None` if it can.

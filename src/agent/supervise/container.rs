@@ -120,6 +120,7 @@ fn try_run(spec: &Path) -> io::Result<u8> {
     while spec.needs_fuse && !crate::data::disk::is_mounted(&spec.home) {
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
+    crate::net::reachability::wait_for_names(&spec.peer_names);
     // The node runs as the same user. This keeps it from tracing the supervisor or reading the token from its memory.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_dumpable(false)?;
@@ -308,6 +309,7 @@ impl ContainerSupervisor {
                 main_pid: process.group(),
                 links: spec.links.clone(),
             }),
+            SupervisorRequest::Executables => Ok(ProberRequest::Executables(process.group())),
             SupervisorRequest::Digests(pattern) => volume.map(|root| ProberRequest::Digests { root, pattern }),
             SupervisorRequest::Volume => volume.map(ProberRequest::Volume),
             #[cfg(target_os = "linux")]

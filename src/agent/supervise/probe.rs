@@ -21,6 +21,7 @@ use crate::net::link_probe::LinkProbe;
 use crate::net::proxy::SpecLink;
 use crate::net::udp_probe::{ProbeListeners, UdpProbe};
 use crate::net::{link_probe, reachability, socket_owners};
+use crate::process::executables::hash_executables;
 use crate::process::process_table::ProcessId;
 use crate::remove_markers;
 use crate::wire::{Client, Connection, Response, encode};
@@ -45,6 +46,8 @@ pub(super) enum ProberRequest {
         /// The links from this container to other nodes. The prober looks for connections to each link's proxy.
         links: Vec<SpecLink>,
     },
+    /// Hashes the programs of the process with this PID, if there is one, and of its descendants.
+    Executables(Option<u32>),
     /// Hashes the files under `root` that match a glob pattern.
     Digests { root: PathBuf, pattern: String },
     /// Checks whether this directory is writable.
@@ -86,6 +89,7 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
         }),
         ProberRequest::Links(links, timeout) => encode(link_probe::probe_links(links, source, timeout).await?),
         ProberRequest::Sockets { main_pid, links } => encode(socket_report(main_pid, links)),
+        ProberRequest::Executables(main_pid) => encode(main_pid.map_or_default(hash_executables)),
         ProberRequest::Digests { root, pattern } => encode(corrupt::digests(&root, &pattern)?),
         ProberRequest::Volume(root) => {
             encode(check_writable(&root).context(InfraCode::Prober, "cannot test whether the volume is writable")?)

@@ -78,6 +78,9 @@ pub struct Spec {
     /// Whether the supervisor first waits for the node agent to mount its FUSE file system on `home`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_fuse: bool,
+    /// The host names, each with a port, that should resolve before the process starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_names: Vec<(String, u16)>,
     /// The container's declared memory limit, to explain an OOM kill.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_limit: Option<String>,
@@ -225,6 +228,8 @@ pub enum SupervisorRequest {
     },
     /// Lists the component's sockets. Returns a [`SocketReport`], or `None` if the kernel cannot list sockets.
     Sockets,
+    /// Returns the checksums of the programs that the component's processes execute.
+    Executables,
     /// Hashes the files in the node's data volume that match this glob pattern. Returns a `Digest` for each.
     Digests(String),
     /// Tests whether the node's data volume is writable. Returns a `Writable`.

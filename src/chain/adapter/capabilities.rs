@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trialnet_model::definition::spec::NodeSpec;
+use trialnet_model::definition::spec::{JobOutput, NodeSpec};
+use trialnet_model::definition::{Definition, Job};
 use trialnet_model::plan::command::Exec;
 use trialnet_model::plan::ibc::{ChannelEscrow, PacketState, Transfer};
 use trialnet_model::plan::membership::PowerChange;
@@ -88,6 +89,25 @@ pub trait Configuration: Send + Sync {
     /// # Errors
     /// If the key or the value is invalid.
     fn check_config(&self, version: &str, key: &str, value: &serde_json::Value) -> Result<(), ConfigProblem>;
+
+    /// Returns the job in which a binary writes its default configuration, if [`Self::check_with_binary`] needs it for
+    /// `key`. The job must be the same for all such keys.
+    fn defaults_job(&self, _definition: &Definition, _key: &str) -> Option<Job> {
+        None
+    }
+
+    /// Checks a key that [`Self::check_config`] has accepted against the `defaults` that a binary has written.
+    ///
+    /// # Errors
+    /// If the binary lacks the key, or takes another type of value.
+    fn check_with_binary(
+        &self,
+        _key: &str,
+        _value: &serde_json::Value,
+        _defaults: &JobOutput,
+    ) -> Result<(), ConfigProblem> {
+        Ok(())
+    }
 
     /// Checks the name or the reported version of a version that nodes will run.
     ///
@@ -321,9 +341,6 @@ pub trait Jailing: Send + Sync {
 
 /// Queries of the balances and the supply of the chain's native token.
 pub trait BalanceQueries: Send + Sync {
-    /// Returns whether the sum of all balances can be queried from a node whose reported version is `version`.
-    fn reports_balances(&self, version: &str) -> bool;
-
     /// Returns whether the sum includes accounts that trialnet does not know, such as a command's recipients.
     fn sums_unknown_accounts(&self) -> bool {
         true

@@ -36,6 +36,12 @@ pub struct ChainInfo {
     pub needs_binary: bool,
     /// How to install a built-in version, with the placeholder `{version}`.
     pub install_hint: Option<&'static str>,
+    /// The template of the command with which a binary prints the version that its nodes report. `None` if only a
+    /// version's `reported_version` tells it.
+    pub version_command: Option<&'static str>,
+    /// The generated files that a scenario's `files` do not replace, unless they are templates. The chain reads such a
+    /// file with [`operator_file`](crate::operator_file), and keeps the settings that suit a test network.
+    pub merged_files: &'static [&'static str],
     /// The commented scenario that `trialnet init` writes.
     pub template: Option<&'static str>,
     /// Templates of the prefixes of environment variables that would override the flags and files of a node's binary.
@@ -102,6 +108,8 @@ impl ChainInfo {
             },
             needs_binary: true,
             install_hint: None,
+            version_command: None,
+            merged_files: &[],
             template: None,
             unset_env: &[],
             exit_hints: &[],
@@ -150,6 +158,8 @@ impl ChainInfo {
             }),
             needs_binary: adapter.needs_binary.unwrap_or(defaults.needs_binary),
             install_hint: adapter.install_hint.as_deref(),
+            version_command: adapter.version_command.as_deref(),
+            merged_files: leak_list(&adapter.merged_files),
             unset_env: leak_list(&adapter.unset_env),
             exit_hints: Vec::leak(exit_hints.collect()),
             halt_key: adapter.halt_key.as_deref(),
@@ -196,6 +206,8 @@ struct AdapterTable {
     node_cost: Option<NodeCostTable>,
     needs_binary: Option<bool>,
     install_hint: Option<String>,
+    version_command: Option<String>,
+    merged_files: Vec<String>,
     unset_env: Vec<String>,
     exit_hints: BTreeMap<String, String>,
     halt_key: Option<String>,

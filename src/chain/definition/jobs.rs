@@ -54,6 +54,34 @@ pub fn next_jobs(
     Ok(jobs)
 }
 
+/// Returns a run of `job` for the whole network, as if that had `version`.
+///
+/// # Errors
+/// As [`next_jobs`].
+pub fn job_at_version(
+    chain: &dyn Chain,
+    plan: &Plan,
+    job: &definition::Job,
+    version: &str,
+    addresses: &Addresses,
+    outputs: &JobOutputs,
+) -> Result<Job, ChainError> {
+    let mut plan = plan.clone();
+    version.clone_into(&mut plan.network.version);
+    if plan.network.nodes.iter().all(|node| node.version != version) {
+        version.clone_into(&mut plan.network.nodes[0].version);
+    }
+    // The name becomes that of a pod and of a file, which a version's name cannot.
+    let name = format!(
+        "{}-{}",
+        job.name,
+        plan.versions.get_index_of(version).unwrap_or_default()
+    );
+    let described = NetworkVariables::new(chain, &plan, addresses, outputs);
+    let definition = chain.definition(&plan.network);
+    build_job(chain, &plan, &definition, job, (name, None), &described, outputs)
+}
+
 /// Returns the runs of `job` that have no output yet.
 fn build_pending(
     chain: &dyn Chain,

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use serde_json::Value;
+use trialnet_model::definition::FileSource;
 use trialnet_model::definition::spec::{File, NodeSpec};
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Network, Node, Plan};
@@ -17,10 +18,24 @@ use crate::genesis::path::PathError;
 use crate::genesis::{file_check, path};
 use crate::network::json_file;
 
-/// Adds `settings` to the component that serves RPC. A file replaces a generated one at the same path.
+/// Returns the text that the scenario's `files` give to `node` at `path`, if that is no template. Such a file cannot
+/// know the addresses of the run, so it was written for another network.
+#[must_use]
+pub fn operator_file(plan: &Plan, node: &Node, path: &str) -> Option<String> {
+    let layers = plan.network.overrides.settings_of(node);
+    let FileSource::Template(template) = layers.filter_map(|layer| layer.files.get(path)).last()? else {
+        return None;
+    };
+    let text = template.read().ok()?;
+    (!text.contains("{{") && !text.contains("{%")).then(|| text.to_owned())
+}
+
+/// Adds `settings` to the component that serves RPC. A file replaces a generated one at the same path, unless the chain
+/// has `merged` it.
 pub(crate) fn apply_settings(
     spec: &mut NodeSpec,
     settings: &ProcessSettings,
+    merged: &[&str],
     variables: &Variables,
 ) -> Result<(), TemplateError> {
     let mut components = spec.components.iter();
@@ -34,7 +49,9 @@ pub(crate) fn apply_settings(
             .env
             .insert(name.clone(), variables.render(template)?);
     }
-    for file in render_files(&settings.files, variables)? {
+    let mut sources = settings.files.clone();
+    sources.retain(|path, _| !merged.contains(&path.as_str()));
+    for file in render_files(&sources, variables)? {
         match find_file(spec, &file.path) {
             Some(generated) => {
                 generated.content = file.content;

@@ -149,7 +149,7 @@ pub(super) fn resolve_job(
 
 /// Returns the binary or image that a service runs.
 pub(crate) fn service_program(service: &Service) -> Program {
-    if service.is_gateway {
+    if service.is_builtin() {
         return Program::Trialnet;
     }
     to_program(&service.component.executable, format!("`[services.{}]`", service.name))

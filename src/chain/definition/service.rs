@@ -1,5 +1,6 @@
 //! Renders services. A backend runs a service like a node with one component.
 
+use trialnet_model::definition::Definition;
 use trialnet_model::definition::spec::{NodeSpec, WritePolicy};
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::service::{Service, ServiceStart};
@@ -75,4 +76,20 @@ pub(crate) fn render_initial(service: &Service, variables: &Variables) -> Result
         rendered = render_service(&blank, variables);
     }
     rendered.map_err(|error| ChainError::of_template(&service.name, &error))
+}
+
+/// Gives the genesis of the first node among `specs` to the service that serves it, if there is one.
+pub(super) fn supply_genesis_server(specs: &mut [NodeSpec], definition: &Definition) -> Result<(), ChainError> {
+    let Some(server) = specs.iter().position(|spec| spec.name == Service::GENESIS_SERVER) else {
+        return Ok(());
+    };
+    let path = definition.genesis.as_deref().unwrap_or(Service::GENESIS_FILE);
+    let mut files = specs[0].components.iter().flat_map(|component| &component.files);
+    let Some(genesis) = files.find(|file| file.path.ends_with(path)) else {
+        let reason = "the chain has no genesis file; name it with `genesis = \"PATH\"` in the chain's definition";
+        return Err(ChainError::new("`genesis_url`", reason));
+    };
+    let served = super::file(Service::GENESIS_FILE, genesis.content.clone());
+    specs[server].components[0].files.push(served);
+    Ok(())
 }

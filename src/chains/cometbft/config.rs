@@ -1,209 +1,186 @@
-//! The keys of CometBFT's `config.toml` that a scenario may set, based on the output of `cometbft init` (0.37.18,
-//! 0.38.17, 1.0.1).
+//! The rules for the keys of CometBFT's `config.toml`.
+//!
+//! Validation knows only the keys that trialnet itself sets or reads. Each release and each fork has its own further
+//! keys, so those are compared with the file that the binary's `init` writes, before the nodes start.
+
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 use trialnet_chain::ConfigProblem;
-use trialnet_chain::config::ValueKind::{AtLeast, Flag, Managed, Matching, OneOf, Text, TextList, True};
+use trialnet_chain::config::ValueKind::{Flag, Managed, Matching, OneOf, True};
 use trialnet_chain::config::{FILES, LISTENS, NODE_NAME, PEERS, PORT, ValueKind};
 use trialnet_model::Ms;
 
-use super::Family::{self, V0_37, V0_38, V1};
+/// The prefix of a key that goes into `config.toml` although the binary's `init` does not write it.
+pub(crate) const UNCHECKED: &str = "core.";
+/// The key that names the built-in application, or the TCP address of an external one.
+pub(super) const PROXY_APP: &str = "proxy_app";
+pub(crate) const INDEXER: &str = "tx_index.indexer";
+pub(super) const LIBP2P: &str = "p2p.libp2p.enabled";
 
 const SEEDS: &str = "a node is a seed node if a group lists it in `seeds`";
+const PLAIN_HTTP: &str = "trialnet only uses plain HTTP";
 
-/// The backends of cometbft-db that keep their data across a restart. A binary's build tags decide which ones it has.
-const DATABASES: &[&str] = &["goleveldb", "pebbledb", "rocksdb", "badgerdb", "boltdb", "cleveldb"];
-
-const INTEGER: ValueKind = AtLeast(0);
 const DURATION: ValueKind = Matching("a duration such as \"500ms\" or \"3s\"", |text| {
     parse_duration(text).is_some()
 });
+const APPLICATION: ValueKind = Matching(
+    "\"persistent_kvstore\", \"kvstore\", \"noop\" or an address such as \"tcp://{{ node.ip }}:26658\"",
+    |text| ["persistent_kvstore", "kvstore", "noop"].contains(&text) || text.starts_with("tcp://"),
+);
+const DATABASE: ValueKind = Matching("a database that survives a restart, such as \"goleveldb\"", |text| {
+    text != "memdb"
+});
 
-const ALL: &[Family] = &[V0_37, V0_38, V1];
-const LEGACY: &[Family] = &[V0_37, V0_38];
-const RECENT: &[Family] = &[V0_38, V1];
-
-/// The known keys of `config.toml`, each with its type and the release series that have it.
-const KEYS: &[(&str, ValueKind, &[Family])] = &[
-    ("proxy_app", OneOf(&["persistent_kvstore", "kvstore", "noop"]), ALL),
-    ("moniker", Managed(NODE_NAME), ALL),
-    (
-        "version",
-        Managed("the value is the version of the CometBFT binary"),
-        RECENT,
-    ),
-    ("block_sync", Flag, &[V0_37]),
-    ("db_backend", OneOf(DATABASES), ALL),
-    ("db_dir", Managed(FILES), ALL),
-    ("log_level", Text, ALL),
-    ("log_format", OneOf(&["plain", "json"]), ALL),
-    ("genesis_file", Managed(FILES), ALL),
-    ("priv_validator_key_file", Managed(FILES), ALL),
-    ("priv_validator_state_file", Managed(FILES), ALL),
+/// The keys that trialnet sets or reads.
+const KEYS: &[(&str, ValueKind)] = &[
+    (PROXY_APP, APPLICATION),
+    ("moniker", Managed(NODE_NAME)),
+    ("version", Managed("the value is the version of the CometBFT binary")),
+    ("db_backend", DATABASE),
+    ("db_dir", Managed(FILES)),
+    ("genesis_file", Managed(FILES)),
+    ("priv_validator_key_file", Managed(FILES)),
+    ("priv_validator_state_file", Managed(FILES)),
     (
         super::SIGNER_KEY,
         True("trialnet assigns the address: the signer dials the node's port `signer`"),
-        ALL,
     ),
-    ("node_key_file", Managed(FILES), ALL),
-    ("abci", Managed("the ABCI transport is not configurable"), ALL),
-    ("filter_peers", Flag, ALL),
-    ("rpc.laddr", Managed(LISTENS), ALL),
-    ("rpc.cors_allowed_origins", TextList, ALL),
-    ("rpc.cors_allowed_methods", TextList, ALL),
-    ("rpc.cors_allowed_headers", TextList, ALL),
-    ("rpc.grpc_laddr", Managed(PORT), LEGACY),
-    ("rpc.grpc_max_open_connections", INTEGER, LEGACY),
-    ("rpc.unsafe", Flag, ALL),
-    ("rpc.max_open_connections", INTEGER, ALL),
-    ("rpc.max_subscription_clients", INTEGER, ALL),
-    ("rpc.max_subscriptions_per_client", INTEGER, ALL),
-    ("rpc.experimental_subscription_buffer_size", INTEGER, ALL),
-    ("rpc.experimental_websocket_write_buffer_size", INTEGER, ALL),
-    ("rpc.experimental_close_on_slow_client", Flag, ALL),
-    ("rpc.timeout_broadcast_tx_commit", DURATION, ALL),
-    ("rpc.max_request_batch_size", INTEGER, RECENT),
-    ("rpc.max_body_bytes", INTEGER, ALL),
-    ("rpc.max_header_bytes", INTEGER, ALL),
-    ("rpc.tls_cert_file", Managed("trialnet only uses plain HTTP"), ALL),
-    ("rpc.tls_key_file", Managed("trialnet only uses plain HTTP"), ALL),
-    (super::PPROF_KEY, Flag, ALL),
-    ("grpc.laddr", Managed(PORT), &[V1]),
-    ("grpc.version_service.enabled", Flag, &[V1]),
-    ("grpc.block_service.enabled", Flag, &[V1]),
-    ("grpc.block_results_service.enabled", Flag, &[V1]),
-    ("grpc.privileged.laddr", Managed(PORT), &[V1]),
-    ("grpc.privileged.pruning_service.enabled", Flag, &[V1]),
-    ("p2p.laddr", Managed(LISTENS), ALL),
-    ("p2p.external_address", Managed(LISTENS), ALL),
-    ("p2p.seeds", Managed(SEEDS), ALL),
-    ("p2p.persistent_peers", Managed(PEERS), ALL),
-    ("p2p.addr_book_file", Managed(FILES), ALL),
-    ("p2p.addr_book_strict", Managed(PEERS), ALL),
-    ("p2p.max_num_inbound_peers", INTEGER, ALL),
-    ("p2p.max_num_outbound_peers", INTEGER, ALL),
-    ("p2p.unconditional_peer_ids", Text, ALL),
-    ("p2p.persistent_peers_max_dial_period", DURATION, ALL),
-    ("p2p.flush_throttle_timeout", DURATION, ALL),
-    ("p2p.max_packet_msg_payload_size", INTEGER, ALL),
-    ("p2p.send_rate", INTEGER, ALL),
-    ("p2p.recv_rate", INTEGER, ALL),
-    ("p2p.pex", Flag, ALL),
-    ("p2p.seed_mode", Managed(SEEDS), ALL),
-    ("p2p.private_peer_ids", Text, ALL),
-    ("p2p.allow_duplicate_ip", Managed(PEERS), ALL),
-    ("p2p.handshake_timeout", DURATION, ALL),
-    ("p2p.dial_timeout", DURATION, ALL),
-    ("mempool.version", OneOf(&["v0", "v1"]), &[V0_37]),
-    ("mempool.type", OneOf(&["flood", "nop"]), ALL),
-    ("mempool.recheck", Flag, ALL),
-    ("mempool.recheck_timeout", DURATION, RECENT),
-    ("mempool.broadcast", Flag, ALL),
-    ("mempool.wal_dir", Text, ALL),
-    ("mempool.size", INTEGER, ALL),
-    ("mempool.max_txs_bytes", INTEGER, ALL),
-    ("mempool.cache_size", INTEGER, ALL),
-    ("mempool.keep-invalid-txs-in-cache", Flag, ALL),
-    ("mempool.max_tx_bytes", INTEGER, ALL),
-    ("mempool.max_batch_bytes", INTEGER, LEGACY),
-    ("mempool.ttl-duration", DURATION, &[V0_37]),
-    ("mempool.ttl-num-blocks", INTEGER, &[V0_37]),
-    (
-        "mempool.experimental_max_gossip_connections_to_persistent_peers",
-        INTEGER,
-        ALL,
-    ),
-    (
-        "mempool.experimental_max_gossip_connections_to_non_persistent_peers",
-        INTEGER,
-        ALL,
-    ),
-    ("statesync.enable", Flag, ALL),
-    ("statesync.rpc_servers", Text, ALL),
-    ("statesync.trust_height", INTEGER, ALL),
-    ("statesync.trust_hash", Text, ALL),
-    ("statesync.trust_period", DURATION, ALL),
-    ("statesync.discovery_time", DURATION, ALL),
-    ("statesync.temp_dir", Text, ALL),
-    ("statesync.chunk_request_timeout", DURATION, ALL),
-    ("statesync.chunk_fetchers", INTEGER, ALL),
-    ("statesync.max_snapshot_chunks", INTEGER, &[V0_37]),
-    ("blocksync.version", OneOf(&["v0"]), ALL),
-    ("consensus.wal_file", Managed(FILES), ALL),
-    ("consensus.timeout_propose", DURATION, ALL),
-    ("consensus.timeout_propose_delta", DURATION, ALL),
-    ("consensus.timeout_prevote", DURATION, ALL),
-    ("consensus.timeout_prevote_delta", DURATION, ALL),
-    ("consensus.timeout_precommit", DURATION, ALL),
-    ("consensus.timeout_precommit_delta", DURATION, ALL),
-    ("consensus.timeout_commit", DURATION, ALL),
-    ("consensus.double_sign_check_height", INTEGER, ALL),
-    ("consensus.skip_timeout_commit", Flag, ALL),
-    (super::EMPTY_BLOCKS, Flag, ALL),
-    (super::EMPTY_BLOCKS_INTERVAL, DURATION, ALL),
-    ("consensus.peer_gossip_sleep_duration", DURATION, ALL),
-    ("consensus.peer_gossip_intraloop_sleep_duration", DURATION, &[V1]),
-    ("consensus.peer_query_maj23_sleep_duration", DURATION, ALL),
-    ("storage.discard_abci_responses", Flag, ALL),
-    ("storage.experimental_db_key_layout", OneOf(&["v1", "v2"]), &[V1]),
-    ("storage.compact", Flag, &[V1]),
-    ("storage.compaction_interval", INTEGER, &[V1]),
-    ("storage.pruning.interval", DURATION, &[V1]),
-    ("storage.pruning.data_companion.enabled", Flag, &[V1]),
-    (
-        "storage.pruning.data_companion.initial_block_retain_height",
-        INTEGER,
-        &[V1],
-    ),
-    (
-        "storage.pruning.data_companion.initial_block_results_retain_height",
-        INTEGER,
-        &[V1],
-    ),
-    ("tx_index.indexer", OneOf(&["kv", "null"]), ALL),
-    ("tx_index.psql-conn", Text, ALL),
-    (super::METRICS_KEY, Flag, ALL),
-    ("instrumentation.prometheus_listen_addr", Managed(LISTENS), ALL),
-    ("instrumentation.max_open_connections", INTEGER, ALL),
-    ("instrumentation.namespace", Text, ALL),
+    ("node_key_file", Managed(FILES)),
+    ("rpc.laddr", Managed(LISTENS)),
+    ("rpc.grpc_laddr", Managed(PORT)),
+    ("rpc.tls_cert_file", Managed(PLAIN_HTTP)),
+    ("rpc.tls_key_file", Managed(PLAIN_HTTP)),
+    (super::PPROF_KEY, Flag),
+    ("grpc.laddr", Managed(PORT)),
+    ("grpc.privileged.laddr", Managed(PORT)),
+    ("p2p.laddr", Managed(LISTENS)),
+    ("p2p.external_address", Managed(LISTENS)),
+    ("p2p.seeds", Managed(SEEDS)),
+    ("p2p.persistent_peers", Managed(PEERS)),
+    ("p2p.addr_book_file", Managed(FILES)),
+    ("p2p.addr_book_strict", Managed(PEERS)),
+    (super::PEX, Flag),
+    ("p2p.seed_mode", Managed(SEEDS)),
+    ("p2p.allow_duplicate_ip", Managed(PEERS)),
+    ("consensus.wal_file", Managed(FILES)),
+    ("consensus.timeout_propose", DURATION),
+    ("consensus.timeout_propose_delta", DURATION),
+    ("consensus.timeout_prevote", DURATION),
+    ("consensus.timeout_prevote_delta", DURATION),
+    ("consensus.timeout_precommit", DURATION),
+    ("consensus.timeout_precommit_delta", DURATION),
+    ("consensus.timeout_commit", DURATION),
+    (super::EMPTY_BLOCKS, Flag),
+    (super::EMPTY_BLOCKS_INTERVAL, DURATION),
+    (INDEXER, OneOf(&["kv", "null"])),
+    (super::METRICS_KEY, Flag),
+    ("instrumentation.prometheus_listen_addr", Managed(LISTENS)),
 ];
 
-/// Validates a `config.toml` key and returns its value as TOML. If `family` is `None`, keys of any release are valid.
-pub(crate) fn check(family: Option<Family>, key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
-    match KEYS.iter().find(|(known, ..)| *known == key) {
-        Some((super::PPROF_KEY, ..)) => check_pprof(value),
-        Some((_, kind, families)) if is_among(family, families) => kind.check(key, value),
-        Some((.., families)) => {
-            let series: Vec<&str> = families.iter().copied().map(series_name).collect();
-            let problem = ConfigProblem::of_key(format!("this version of CometBFT has no key `{key}`"));
-            Err(problem.with_help(format!("the key exists only in CometBFT {}", series.join(" and "))))
+fn kind_of(key: &str) -> Option<ValueKind> {
+    KEYS.iter().find(|(known, _)| *known == key).map(|(_, kind)| *kind)
+}
+
+/// Validates a key of `config.toml` as far as that needs no binary, and returns its value as TOML.
+pub(crate) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProblem> {
+    let plain = key.trim_prefix(UNCHECKED);
+    match kind_of(plain) {
+        Some(_) if plain != key => {
+            let problem = ConfigProblem::of_key(format!("`{UNCHECKED}` is only for keys that `init` does not write"));
+            Err(problem.with_help(format!("write `\"{plain}\"`")))
+        }
+        Some(_) if key == super::PPROF_KEY => check_pprof(value),
+        Some(kind) => kind.check(key, value),
+        None if plain == LIBP2P && *value != false => {
+            let problem = ConfigProblem::of_value("trialnet cannot connect nodes that use libp2p".to_owned());
+            Err(problem.with_help("remove the key"))
         }
         None => {
-            let settable = KEYS
-                .iter()
-                .filter(|(_, kind, families)| kind.is_settable() && is_among(family, families));
-            let known: Vec<&str> = settable.map(|(known, ..)| *known).collect();
-            let help = "keys are written as `section.key`, as in CometBFT's config.toml, for example \
-                        `consensus.timeout_propose`";
-            let problem = ConfigProblem::of_key(format!("CometBFT has no configuration key `{key}`"));
-            Err(problem.with_help(help).with_suggestion(key, &known))
+            let settable = KEYS.iter().filter(|(_, kind)| kind.is_settable());
+            if let Some(meant) = settable.map(|(known, _)| known).find(|known| is_typo_of(key, known)) {
+                let problem = ConfigProblem::of_key(format!("CometBFT has no configuration key `{key}`"));
+                return Err(problem.with_help(format!("did you mean `{meant}`?")));
+            }
+            toml::Value::try_from(value).map_err(|_| ConfigProblem::wrong_value(key, "a TOML value", value))
         }
     }
 }
 
-/// Returns whether `family` is one of `families`. `None` stands for any release.
-fn is_among(family: Option<Family>, families: &[Family]) -> bool {
-    family.is_none_or(|family| families.contains(&family))
+/// Returns whether `key` is so close to the `known` one that no release would have both.
+fn is_typo_of(key: &str, known: &str) -> bool {
+    known.rsplit('.').next() == Some(key) || strsim::damerau_levenshtein(key, known) == 1
 }
 
-/// Returns whether any release of CometBFT has this key.
-pub(crate) fn is_known(key: &str) -> bool {
-    KEYS.iter().any(|(known, ..)| *known == key)
+/// Returns whether only the binary can tell whether a key of `config.toml` exists.
+pub(crate) fn needs_binary(key: &str) -> bool {
+    !is_known(key) && !key.starts_with(UNCHECKED)
+}
+
+/// Returns whether trialnet sets or reads this key.
+pub(super) fn is_known(key: &str) -> bool {
+    kind_of(key).is_some()
 }
 
 /// Returns whether trialnet sets this key itself.
 pub(super) fn is_managed(key: &str) -> bool {
-    KEYS.iter().any(|(known, kind, _)| *known == key && !kind.is_settable())
+    kind_of(key).is_some_and(|kind| !kind.is_settable())
+}
+
+/// Checks a scenario's `key` against the configuration `file` that a binary has written. In the scenario, the keys of
+/// that file start with `prefix`. A file that is no TOML tells nothing.
+pub(crate) fn check_in_file(file: &[u8], prefix: &str, key: &str, value: &Value) -> Result<(), ConfigProblem> {
+    let text = String::from_utf8_lossy(file);
+    let mut defaults = BTreeMap::new();
+    for (known, default) in flatten(toml::from_str(&text).unwrap_or_default()) {
+        defaults.insert(format!("{prefix}{known}"), default);
+    }
+    if let Some(default) = defaults.get(key) {
+        return check_type(key, value, default);
+    }
+    // A file lists a key without a default as a comment, and does not list the entries of a list or an empty table.
+    let name = key.rsplit('.').next().unwrap_or_default();
+    let is_comment = |line: &str| {
+        let commented = line.trim_start().strip_prefix('#').unwrap_or_default();
+        commented.split_once('=').is_some_and(|(left, _)| left.trim() == name)
+    };
+    let is_container = |(end, _)| matches!(defaults.get(&key[..end]), Some(Value::Array(_) | Value::Object(_)));
+    if defaults.is_empty() || text.lines().any(is_comment) || key.match_indices('.').any(is_container) {
+        return Ok(());
+    }
+    let known: Vec<&str> = defaults.keys().map(String::as_str).collect();
+    let problem = ConfigProblem::of_key(format!("its `init` writes no key `{key}`, which would have no effect"));
+    Err(problem.with_suggestion(name, &known).with_suggestion(key, &known))
+}
+
+/// Checks that a binary can read `value` like the `default` of `key`. Viper converts between numbers and text.
+fn check_type(key: &str, value: &Value, default: &Value) -> Result<(), ConfigProblem> {
+    let is_number = |value: &Value| value.is_number() || value.as_str().is_some_and(|text| text.parse::<f64>().is_ok());
+    match default {
+        Value::Bool(_) => Flag.check(key, value).map(drop),
+        Value::Number(_) if !is_number(value) => Err(ConfigProblem::wrong_value(key, "a number", value)),
+        Value::Array(_) if !value.is_array() => Err(ConfigProblem::wrong_value(key, "a list", value)),
+        Value::String(text) if text != "0" && parse_duration(text).is_some() => DURATION.check(key, value).map(drop),
+        Value::String(_) if !value.is_string() && !value.is_number() => {
+            Err(ConfigProblem::wrong_value(key, "a string", value))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the values of a configuration file by dotted key. Lists and empty tables are values.
+pub(crate) fn flatten(root: serde_json::Map<String, Value>) -> BTreeMap<String, Value> {
+    let mut values = BTreeMap::new();
+    let mut pending: Vec<_> = root.into_iter().collect();
+    while let Some((key, value)) = pending.pop() {
+        match value {
+            Value::Object(table) if !table.is_empty() => {
+                pending.extend(table.into_iter().map(|(name, inner)| (format!("{key}.{name}"), inner)));
+            }
+            value => drop(values.insert(key, value)),
+        }
+    }
+    values
 }
 
 /// Returns whether a value in a configuration file is a URL or has the form `HOST:PORT`.
@@ -260,78 +237,73 @@ pub(super) fn parse_duration(text: &str) -> Option<Ms> {
     Some(whole.into())
 }
 
-fn series_name(family: Family) -> &'static str {
-    match family {
-        V0_37 => "0.37",
-        V0_38 => "0.38",
-        V1 => "1.x",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
 
+    const WRITTEN: &str = "log_level = 'info'\n[mempool]\nsize = 5000\nrecheck = true\nreap_interval = '500ms'\n\
+                           # limit =\n[rpc]\norigins = []\n[statesync]\nchunk_fetchers = '4'\n[empty]\n";
+
+    fn check_written(key: &str, value: &Value) -> Result<(), ConfigProblem> {
+        check_in_file(WRITTEN.as_bytes(), "", key, value)
+    }
+
     #[test]
-    fn values_must_have_the_right_type() {
-        let good = [
-            ("consensus.timeout_propose", json!("1.5s"), toml::Value::from("1.5s")),
-            ("mempool.size", json!(10), 10.into()),
-            ("mempool.recheck", json!(false), false.into()),
-            ("log_level", json!("consensus:debug"), "consensus:debug".into()),
-            ("proxy_app", json!("kvstore"), "kvstore".into()),
-            ("rpc.cors_allowed_origins", json!(["*"]), vec!["*"].into()),
-            ("consensus.create_empty_blocks", json!(true), true.into()),
-        ];
-        for (key, value, expected) in good {
-            assert_eq!(check(Some(V0_38), key, &value), Ok(expected), "{key}");
-        }
-        let bad = [
+    fn validation_checks_the_keys_that_trialnet_reads() {
+        for (key, value) in [
             ("consensus.timeout_propose", json!(3)),
-            ("consensus.timeout_propose", json!("3")),
-            ("mempool.size", json!(-1)),
-            ("mempool.size", json!("10")),
-            ("mempool.recheck", json!("no")),
-            ("log_level", json!(1)),
-            ("proxy_app", json!("tcp://127.0.0.1:1")),
-            ("rpc.cors_allowed_origins", json!([1])),
+            ("proxy_app", json!("unix://a.sock")),
+            ("db_backend", json!("memdb")),
             ("priv_validator_laddr", json!(false)),
-        ];
-        for (key, value) in bad {
-            let problem = check(Some(V0_38), key, &value).unwrap_err();
-            assert!(!problem.key, "{problem:?}");
-            assert!(problem.message.contains(key), "{problem:?}");
+        ] {
+            let problem = check(key, &value).unwrap_err();
+            assert!(!problem.key && problem.message.contains(key), "{problem:?}");
+        }
+        assert!(check(LIBP2P, &json!(true)).is_err());
+        for key in ["timeout_commit", "consensus.timeout_comit"] {
+            let help = check(key, &json!("1s")).unwrap_err().help.unwrap();
+            assert_eq!(help, "did you mean `consensus.timeout_commit`?");
+        }
+        for key in ["p2p.persistent_peers", "core.p2p.persistent_peers"] {
+            assert!(check(key, &json!("")).unwrap_err().key, "{key}");
         }
     }
 
     #[test]
-    fn unknown_keys_get_a_suggestion() {
-        let help = |key: &str| check(Some(V0_38), key, &json!(1)).unwrap_err().help.unwrap();
-        assert_eq!(help("timeout_commit"), "did you mean `consensus.timeout_commit`?");
-        assert_eq!(
-            help("consensus.timeout_comit"),
-            "did you mean `consensus.timeout_commit`?"
-        );
-        assert!(help("wholly.unlike_anything").contains("section.key"));
+    fn validation_leaves_other_keys_to_the_binary() {
+        for key in ["consensus.timeout_vote", "blocksync.adaptive_sync", LIBP2P] {
+            assert_eq!(check(key, &json!(false)), Ok(false.into()));
+            assert!(needs_binary(key));
+        }
+        assert!(!needs_binary("core.p2p.test_fuzz"));
     }
 
     #[test]
-    fn keys_are_checked_per_version() {
-        let key = "mempool.ttl-num-blocks";
-        assert!(check(Some(V0_37), key, &json!(5)).is_ok());
-        assert!(check(None, key, &json!(5)).is_ok());
-        let problem = check(Some(V1), key, &json!(5)).unwrap_err();
-        assert_eq!(problem.help.as_deref(), Some("the key exists only in CometBFT 0.37"));
-        assert!(problem.key);
+    fn a_value_must_have_the_type_of_the_default() {
+        for (key, good, bad) in [
+            ("log_level", json!("debug"), json!(true)),
+            ("mempool.size", json!(1), json!("many")),
+            ("mempool.recheck", json!(false), json!("no")),
+            ("mempool.reap_interval", json!("1s"), json!(1)),
+            ("rpc.origins", json!(["*"]), json!("*")),
+            ("statesync.chunk_fetchers", json!(2), json!([])),
+        ] {
+            assert_eq!(check_written(key, &good), Ok(()));
+            assert!(!check_written(key, &bad).unwrap_err().key, "{key}");
+        }
     }
 
     #[test]
-    fn managed_keys_are_rejected() {
-        let problem = check(Some(V0_38), "p2p.persistent_peers", &json!("")).unwrap_err();
-        assert!(problem.key);
-        assert!(problem.message.contains("topology"), "{problem:?}");
+    fn a_key_that_the_binary_lacks_gets_a_suggestion() {
+        for key in ["mempool.sise", "size", "rpc.size"] {
+            let help = check_written(key, &json!(1)).unwrap_err().help.unwrap();
+            assert_eq!(help, "did you mean `mempool.size`?");
+        }
+        for key in ["mempool.limit", "empty.anything"] {
+            assert_eq!(check_written(key, &json!(1)), Ok(()));
+        }
     }
 
     #[test]
@@ -351,14 +323,6 @@ mod tests {
         }
         for text in ["", "5", "ms", "-1s", "1 s", "1d", "1.2.3s", "s1", "9999999999h"] {
             assert_eq!(parse_duration(text), None, "{text}");
-        }
-    }
-
-    #[test]
-    fn keys_are_unique() {
-        for (position, (key, _, families)) in KEYS.iter().enumerate() {
-            assert!(KEYS[position + 1..].iter().all(|(other, _, _)| other != key), "{key}");
-            assert!(!families.is_empty());
         }
     }
 }

@@ -6,16 +6,15 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use trialnet_chain::definition::render_files;
 use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
-use trialnet_chain::{Chain, EmptyBlocks};
+use trialnet_chain::{Chain, EmptyBlocks, operator_file};
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Ms, Node, Plan};
 use trialnet_template::Variables;
 
 use super::config::parse_duration;
-use super::{EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL};
+use super::{CONFIG_FILE, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL};
 
 const KEYS: [&str; 2] = [EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL];
-const CONFIG_FILE: &str = "config/config.toml";
 
 /// The values of [`KEYS`] that one source sets.
 type Values = BTreeMap<&'static str, Value>;
@@ -49,7 +48,11 @@ pub(crate) fn of_nodes(chain: &dyn Chain, plan: &Plan, is_prefix: fn(&str) -> bo
     for (index, (node, layers)) in network.nodes.iter().zip(layers).enumerate() {
         let variables = described.of_running_node(index);
         let file = layers.iter().rev().find_map(|layer| read_file(layer, &variables));
-        let mut values = file.unwrap_or_else(|| read_config(plan, node));
+        let is_replaced = file.is_some() && operator_file(plan, node, CONFIG_FILE).is_none();
+        let mut values = file.unwrap_or_default();
+        if !is_replaced {
+            values.extend(read_config(plan, node));
+        }
         values.extend(layers.iter().flat_map(|layer| read_env(layer, &variables, is_prefix)));
         values.extend(layers.iter().flat_map(|layer| read_flags(layer, &variables)));
         results.push(decide(&values));

@@ -17,15 +17,14 @@ use trialnet_model::files::text;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Ms, Plan};
 
-use super::config::{is_address, is_managed, parse_duration};
+use super::config::{flatten, parse_duration};
 use super::consensus_key::address_of;
-use super::{CONSENSUS_OVERHEAD_MS, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL, METRICS_KEY, PEX, PPROF_KEY, SIGNER_KEY};
+use super::{CONFIG_FILE, CONSENSUS_OVERHEAD_MS, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL, METRICS_KEY};
 
 /// The size in bytes of the largest genesis in a home directory. It is kept in memory.
 const MAX_GENESIS: u64 = 4 << 30;
 
 const GENESIS: &str = "config/genesis.json";
-const CONFIG: &str = "config/config.toml";
 const NODE_KEY: &str = "config/node_key.json";
 const CONSENSUS_KEY: &str = "config/priv_validator_key.json";
 /// The Cosmos SDK's default stake for one unit of voting power.
@@ -164,29 +163,12 @@ fn read_text(home: &Path, file: &str) -> Result<Option<String>, String> {
     }
 }
 
-/// Returns the values of `config.toml` by dotted key, except for the addresses and the keys that concern them.
+/// Returns the values of `config.toml` by dotted key.
 fn read_config(home: &Path) -> Result<BTreeMap<String, Value>, String> {
-    let parsed = toml::from_str(&read_text(home, CONFIG)?.unwrap_or_default());
-    let root: Value = parsed.map_err(|error| format!("{} is invalid: {error}", home.join(CONFIG).display()))?;
-    let mut values = BTreeMap::new();
-    let mut pending = vec![(String::new(), root)];
-    while let Some((key, value)) = pending.pop() {
-        let is_assigned =
-            (key != "moniker" && is_managed(&key)) || [PEX, PPROF_KEY, SIGNER_KEY].contains(&key.as_str());
-        match value {
-            Value::Object(table) => {
-                for (name, inner) in table {
-                    let inner_key = format!("{key}.{name}").trim_start_matches('.').to_owned();
-                    pending.push((inner_key, inner));
-                }
-            }
-            _ if is_assigned || value.as_str().is_some_and(is_address) => {}
-            _ => {
-                values.insert(key, value);
-            }
-        }
-    }
-    Ok(values)
+    let parsed = toml::from_str(&read_text(home, CONFIG_FILE)?.unwrap_or_default());
+    parsed
+        .map(flatten)
+        .map_err(|error| format!("{} is invalid: {error}", home.join(CONFIG_FILE).display()))
 }
 
 /// The files that the nodes of a plan take from their own directories.
@@ -228,13 +210,5 @@ impl ReadyMadeFiles<'_> {
         } else {
             Ok(None)
         }
-    }
-
-    /// Returns the values of `config.toml` that `node` keeps, by dotted key.
-    pub(super) fn settings(&self, node: &str) -> Result<BTreeMap<String, Value>, ChainError> {
-        let Some(home) = self.home(node) else {
-            return Ok(BTreeMap::new());
-        };
-        read_config(&home.from).map_err(|reason| ChainError::new(node, reason))
     }
 }

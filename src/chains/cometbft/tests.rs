@@ -26,11 +26,8 @@ fn recognizes_supported_versions() {
     let known = Cometbft.version("0.38.17").unwrap();
     assert_eq!(known.binary.as_deref(), Some("cometbft-0.38.17"));
     assert_eq!(known.image.as_deref(), Some("cometbft/cometbft:v0.38.17"));
-    assert_eq!(known.reported_version.as_deref(), Some("0.38.17"));
-    assert_eq!(
-        Cometbft.version("0.37.18").unwrap().reported_version.as_deref(),
-        Some("0.37.16")
-    );
+    assert_eq!(known.reported_version, None, "only the binary knows it");
+    assert!(Cometbft.version("0.41.0").is_some());
     assert!(Cometbft.version("1.0.1").is_some());
     for unknown in ["0.34.29", "0.38", "v0.38.17", "0.38.x", "2.0.0", "", "0.38.17.1"] {
         assert_eq!(Cometbft.version(unknown), None, "{unknown}");
@@ -271,6 +268,47 @@ fn pprof_listens_at_the_assigned_address_unless_it_is_turned_off() {
             assert_eq!(config["rpc"]["pprof_laddr"].as_str(), expected, "{name}");
         }
     }
-    let problem = config::check(None, PPROF_KEY, &json!("localhost:6060")).unwrap_err();
+    let problem = config::check(PPROF_KEY, &json!("localhost:6060")).unwrap_err();
     assert!(problem.help.unwrap().contains("TRIALNET_PPROF"));
+}
+
+#[test]
+fn an_operators_file_keeps_all_settings_that_suit_a_test_network() {
+    let mut plan = plan("cometbft", 2, 0);
+    let published = "db_dir = 'data'\n[rpc]\nladdr = 'tcp://127.0.0.1:26657'\n[p2p]\nseeds = ''\n\
+                     [mempool]\nsize = 7\n[statesync]\nenable = true\n[tx_index]\nindexer = 'null'\n\
+                     [consensus]\ntimeout_commit = '5s'\ntimeout_propose = '3s'";
+    let files = &mut plan.network.overrides.network.files;
+    files.insert(CONFIG_FILE.to_owned(), published.into());
+    let rendered = render(&plan).unwrap();
+    let written = config(&rendered.nodes[1]);
+    assert_eq!(written["mempool"]["size"].as_integer(), Some(7));
+    assert_eq!(written["rpc"]["laddr"].as_str(), Some("tcp://127.99.0.2:26657"));
+    assert!(!written.contains_key("statesync") && !written.contains_key("tx_index"));
+    let keys = "consensus.timeout_commit, rpc.laddr, statesync.enable, tx_index.indexer";
+    assert_eq!(
+        rendered.notices,
+        [format!(
+            "the test network overrides these keys of your config.toml: {keys}"
+        )]
+    );
+
+    let files = &mut plan.network.overrides.network.files;
+    files.insert(CONFIG_FILE.to_owned(), "moniker = '{{ node.name }}'".into());
+    assert_eq!(
+        config(&render(&plan).unwrap().nodes[0]).len(),
+        1,
+        "a template is the whole file"
+    );
+}
+
+#[test]
+fn an_application_can_listen_on_tcp() {
+    let mut plan = plan("cometbft", 2, 0);
+    plan.network.app = Some(App::default());
+    let address = json!("tcp://{{ node.ip }}:26658");
+    plan.network.config.insert(PROXY_APP.to_owned(), address);
+    let mut spec = render(&plan).unwrap().nodes.remove(1);
+    spec.components.remove(0);
+    assert_eq!(config(&spec)["proxy_app"].as_str(), Some("tcp://127.99.0.2:26658"));
 }

@@ -5,14 +5,33 @@ use trialnet_chain::accounts::key_name;
 use trialnet_chain::tx::{funded_name, senders};
 use trialnet_model::{Network, Plan};
 
-use super::config::{BECH32_PREFIX, BOND_DENOM, DENOM};
+use super::config::{BECH32_PREFIX, BOND_DENOM, CONSENSUS_PREFIX, DENOM, OPERATOR_PREFIX};
 use super::tx::{Account, STAKE};
 
 /// Derives an account from the key seed and a `name` that is used only within trialnet, such as a step ID.
 pub(super) fn account(plan: &Plan, name: &str) -> Account {
     let name = &funded_name(plan, name);
-    let prefix = plan.network.config.get(BECH32_PREFIX).and_then(Value::as_str);
-    Account::derive(plan.key_seed(), name, prefix.unwrap_or("cosmos")).with_denom(denom(plan))
+    let account = Account::derive(plan.key_seed(), name, account_prefix(plan));
+    account.on_chain(denom(plan), prefix(plan, OPERATOR_PREFIX, "valoper"))
+}
+
+fn account_prefix(plan: &Plan) -> &str {
+    let configured = plan.network.config.get(BECH32_PREFIX);
+    configured.and_then(Value::as_str).unwrap_or("cosmos")
+}
+
+/// Returns the prefix of consensus addresses.
+pub(super) fn consensus_prefix(plan: &Plan) -> String {
+    prefix(plan, CONSENSUS_PREFIX, "valcons")
+}
+
+/// Returns the prefix in the configuration key `key`. Until it has been detected, that is the SDK's default: the prefix
+/// of accounts with a `suffix`.
+fn prefix(plan: &Plan, key: &str, suffix: &str) -> String {
+    match plan.network.config.get(key) {
+        Some(Value::String(prefix)) => prefix.clone(),
+        _ => format!("{}{suffix}", account_prefix(plan)),
+    }
 }
 
 /// Returns the denomination of the staking token. Until it has been detected, that is the SDK's default.

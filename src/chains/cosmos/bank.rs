@@ -2,9 +2,10 @@
 
 use prost::Message as _;
 use trialnet_chain::Balances;
-use trialnet_rpc::{CometClient, Rpc, RpcError};
+use trialnet_rpc::{CometClient, METHOD_NOT_FOUND, Rpc, RpcError};
 
 use super::proto;
+use super::query::is_unknown_method;
 
 /// The number of token holders requested per page of a `DenomOwners` query.
 const PAGE: u64 = 500;
@@ -26,7 +27,13 @@ pub(crate) async fn balances(rpc: &Rpc, denom: &str, height: u64) -> Result<Bala
             pagination: proto::PageRequest { key: next, limit: PAGE },
         };
         let path = "/cosmos.bank.v1beta1.Query/DenomOwners";
-        let response = client.query(path, &request.encode_to_vec(), Some(height)).await?;
+        let response = match client.query(path, &request.encode_to_vec(), Some(height)).await {
+            Err(error) if is_unknown_method(&error) => {
+                let reason = "the bank module cannot list the holders of a token, which needs Cosmos SDK 0.46 or later";
+                return Err(RpcError::refused(METHOD_NOT_FOUND, reason.to_owned()));
+            }
+            response => response?,
+        };
         let (page_sum, after) =
             parse_holders_page(&response).ok_or_else(|| unreadable("the token holders cannot be decoded"))?;
         sum = sum

@@ -2,6 +2,10 @@
 
 /// The configuration key for the prefix of account addresses, such as `cosmos`.
 pub(super) const BECH32_PREFIX: &str = "bech32_prefix";
+/// The configuration key for the prefix of validator operator addresses, such as `cosmosvaloper`.
+pub(super) const OPERATOR_PREFIX: &str = "operator_prefix";
+/// The configuration key for the prefix of consensus addresses, such as `cosmosvalcons`.
+pub(super) const CONSENSUS_PREFIX: &str = "consensus_prefix";
 /// The configuration key for the denomination of the staking token.
 pub(super) const DENOM: &str = "denom";
 /// The configuration key for the version of the `gov` module's messages: `v1` or `v1beta1`.
@@ -10,8 +14,8 @@ pub(super) const GOV_VERSION: &str = "gov_version";
 pub(super) const GAS_PRICE: &str = "gas_price";
 /// The configuration key for whether trialnet pays more than [`GAS_PRICE`] when the `feemarket` module requires it.
 pub(super) const FEE_MARKET: &str = "fee_market";
-/// The prefix of the keys of `config.toml` that only the chain's own fork of CometBFT has.
-pub(super) const CORE: &str = "core.";
+/// The configuration key for the commission rate of trialnet's validators, such as `0.1`.
+pub(super) const COMMISSION_RATE: &str = "commission_rate";
 
 /// The configuration key for the prices below which a node rejects a transaction.
 pub(super) const MINIMUM_GAS_PRICES: &str = "app.minimum-gas-prices";

@@ -1,157 +1,201 @@
-//! Detects a chain's settings from the files and the address that its binary generates in the setup job, and finds the
-//! scenario's keys that the binary would ignore.
+//! Detects a chain's settings from the files and the addresses that its binary generates in the setup job, and finds the
+//! scenario's genesis fields that the binary would ignore.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use trialnet_chain::genesis::path;
 use trialnet_chain::{ChainError, ConfigProblem, PathError};
+use trialnet_model::definition::FileSource;
 use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::{Network, Plan};
 
-use super::config::{BECH32_PREFIX, CORE, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES};
+use super::config::{
+    BECH32_PREFIX, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES,
+    OPERATOR_PREFIX,
+};
+use super::defaults::APP_FILE;
 use super::fee::GasPrices;
-use super::{APP, GENESIS, genesis};
+use super::tx::DEFAULT_COMMISSION;
+use super::{APP, GENESIS, decimal, genesis};
+use crate::cometbft::config::INDEXER;
+use crate::cometbft::operator_files;
 
-/// The keys that [`detect`] always returns. The definition file lists them as `detected_keys`.
-const KEYS: [&str; 5] = [BECH32_PREFIX, DENOM, GOV_VERSION, GAS_PRICE, FEE_MARKET];
-
-/// Returns the value of each of [`KEYS`].
+/// Returns the value of each of the definition's `detected_keys`.
 pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Value>, ChainError> {
     let network = &plan.network;
-    let defaults = genesis::default_document(job)?;
-    check_keys(plan, &defaults, job)?;
+    let mut defaults = genesis::default_document(job)?;
+    check_genesis_keys(plan, &defaults)?;
     check_tx_index(plan)?;
 
-    let prefix = configured_text(network, BECH32_PREFIX).or_else(|| printed_prefix(job));
-    let prefix = prefix.ok_or_else(|| genesis::error("`keys add` printed no address; set `bech32_prefix`"))?;
+    let printed = printed_prefixes(job);
+    let prefix = configured_text(network, BECH32_PREFIX).or_else(|| printed.first().cloned());
+    let prefix = prefix.ok_or_else(|| genesis::error("`keys parse` printed no address; set `bech32_prefix`"))?;
+    let further_prefix = |position: usize, suffix: &str| match printed.get(position) {
+        Some(further) if printed[0] == prefix => further.clone(),
+        _ => format!("{prefix}{suffix}"),
+    };
     let denom = super::configured_denom(network).unwrap_or_else(|| genesis::bond_denom(&defaults["app_state"]));
     let denom = denom.to_owned();
     // The module has one table of parameters since SDK 0.47.
     let is_v1 = defaults["app_state"]["gov"]["params"].is_object();
-    let detected_gov_version = if is_v1 { "v1" } else { "v1beta1" };
-    let gov_version = configured_text(network, GOV_VERSION).unwrap_or_else(|| detected_gov_version.to_owned());
-    let (required, has_market) = required_gas_price(plan, &defaults, &denom);
-    let given_price = configured_text(network, GAS_PRICE);
-    let follows_market = match network.config.get(FEE_MARKET) {
-        Some(given) => given.clone(),
-        None => Value::Bool(has_market && given_price.is_none()),
+    genesis::rename_denom(&mut defaults["app_state"], &denom);
+    let state = State {
+        network,
+        documents: [trialnet_chain::genesis::scenario_file(network), defaults],
     };
-    let gas_price = given_price.unwrap_or(required);
+    let has_market = state.text("feemarket.params.enabled") == "true";
+    let least_commission = decimal::parse(&state.text("staking.params.min_commission_rate"));
 
-    let values = [
-        prefix.into(),
-        denom.into(),
-        gov_version.into(),
-        gas_price.into(),
-        follows_market,
-    ];
-    Ok(KEYS.map(str::to_owned).into_iter().zip(values).collect())
+    let detected = json!({
+        BECH32_PREFIX: prefix,
+        OPERATOR_PREFIX: further_prefix(2, "valoper"),
+        CONSENSUS_PREFIX: further_prefix(4, "valcons"),
+        DENOM: denom,
+        GOV_VERSION: if is_v1 { "v1" } else { "v1beta1" },
+        GAS_PRICE: required_gas_price(plan, &state, has_market, &denom)?,
+        FEE_MARKET: has_market && !network.config.contains_key(GAS_PRICE),
+        COMMISSION_RATE: decimal::format(least_commission.unwrap_or(0).max(DEFAULT_COMMISSION)),
+    });
+    let mut values = BTreeMap::new();
+    for (key, value) in detected.as_object().into_iter().flatten() {
+        values.insert(key.clone(), network.config.get(key).unwrap_or(value).clone());
+    }
+    Ok(values)
+}
+
+/// The state of the modules in the genesis.
+struct State<'a> {
+    network: &'a Network,
+    /// The scenario's file and the binary's defaults.
+    documents: [Value; 2],
+}
+
+impl State<'_> {
+    /// Returns the field at a dotted path: from the network's `config`, or else from the first document that has it.
+    fn get(&self, field: &str) -> Option<&Value> {
+        let at = format!("app_state.{field}");
+        let configured = self.network.config.get(&format!("{GENESIS}{at}"));
+        configured.or_else(|| self.documents.iter().find_map(|document| path::get(document, &at)))
+    }
+
+    /// Like [`Self::get`], as text, which is empty for a missing field.
+    fn text(&self, field: &str) -> String {
+        self.get(field)
+            .map_or_default(|value| value.to_string().replace('"', ""))
+    }
 }
 
 fn configured_text(network: &Network, key: &str) -> Option<String> {
     network.config.get(key).and_then(Value::as_str).map(str::to_owned)
 }
 
-/// Returns the prefix of the first Bech32 address that the job printed.
-fn printed_prefix(job: &JobOutput) -> Option<String> {
-    // Which of the two streams has the address depends on the SDK version.
+/// Returns the prefixes of the Bech32 addresses that the job printed. `keys parse` prints those of an account, an
+/// operator and a consensus key, each followed by that of its public key.
+fn printed_prefixes(job: &JobOutput) -> Vec<String> {
+    // Which of the two streams has the addresses depends on the SDK version.
     let text = [&job.stdout, &job.stderr]
         .map(|bytes| String::from_utf8_lossy(bytes))
         .join("\n");
-    let mut words = text.split(|char: char| char == '"' || char.is_whitespace());
-    words.find_map(|word| Some(bech32::decode(word).ok()?.0.to_string()))
+    let words = text.split(|char: char| char == '"' || char.is_whitespace());
+    words
+        .filter_map(|word| Some(bech32::decode(word).ok()?.0.to_string()))
+        .collect()
 }
 
-/// Returns a gas price that every node accepts at any step, and that satisfies the `feemarket` module if there is one.
-/// Also returns whether there is.
-fn required_gas_price(plan: &Plan, defaults: &Value, denom: &str) -> (String, bool) {
-    let network = &plan.network;
+/// Returns a gas price that every node accepts at any step, and that satisfies the modules which demand a fee.
+fn required_gas_price(plan: &Plan, state: &State<'_>, has_market: bool, denom: &str) -> Result<String, ChainError> {
     let mut prices = GasPrices::default();
-    let configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
-    let configs = configs.chain(plan.upgrades().map(|(_, upgrade)| &upgrade.settings.config));
-    for config in configs {
-        if let Some(Value::String(text)) = config.get(MINIMUM_GAS_PRICES)
-            && let Some(accepted) = GasPrices::parse(text)
-        {
-            prices.raise_to(&accepted, 1, denom);
-        }
+    let mut accepted = list_minimum_prices(plan)?;
+    let global = state
+        .get("globalfee.params.minimum_gas_prices")
+        .and_then(Value::as_array);
+    let coins = global
+        .into_iter()
+        .flatten()
+        .map(|coin| format!("{}{}", coin["amount"], coin["denom"]));
+    accepted.push(coins.collect::<Vec<_>>().join(",").replace('"', ""));
+    for text in accepted {
+        prices.raise_to(&GasPrices::parse(&text).unwrap_or_default(), 1, denom);
     }
-
-    let mut defaults = defaults.clone();
-    genesis::rename_denom(&mut defaults["app_state"], denom);
-    let file = trialnet_chain::genesis::scenario_file(network);
-    let documents = [&file, &defaults];
-    let has_market = read_market_field(network, &documents, "params.enabled") == "true";
     if has_market {
-        let fee_denom = read_market_field(network, &documents, "params.fee_denom");
-        for field in ["params.min_base_gas_price", "state.base_gas_price"] {
-            let amount = read_market_field(network, &documents, field);
-            let base = GasPrices::parse(&format!("{amount}{fee_denom}"));
+        let fee_denom = state.text("feemarket.params.fee_denom");
+        for field in ["feemarket.params.min_base_gas_price", "feemarket.state.base_gas_price"] {
+            let base = GasPrices::parse(&format!("{}{fee_denom}", state.text(field)));
             // The base price rises while blocks are full.
             prices.raise_to(&base.unwrap_or_default(), 2, denom);
         }
     }
     if prices == GasPrices::default() {
-        return (format!("0{denom}"), has_market);
+        return Ok(format!("0{denom}"));
     }
-    (prices.to_string(), has_market)
+    Ok(prices.to_string())
 }
 
-/// Returns a field of the `feemarket` module as text: from the network's `config`, or else from the first of the
-/// genesis `documents` that has it. The text is empty if none has.
-fn read_market_field(network: &Network, documents: &[&Value], field: &str) -> String {
-    let at = format!("app_state.feemarket.{field}");
-    let configured = network.config.get(&format!("{GENESIS}{at}"));
-    let value = configured.or_else(|| documents.iter().find_map(|document| path::get(document, &at)));
-    value.map_or_default(|value| value.to_string().replace('"', ""))
+/// Returns each value of `minimum-gas-prices` that a node may have: in `config`, in an `app.toml`, or as a flag.
+fn list_minimum_prices(plan: &Plan) -> Result<Vec<String>, ChainError> {
+    let network = &plan.network;
+    let key = MINIMUM_GAS_PRICES.trim_prefix(APP);
+    let upgrades = || plan.upgrades().map(|(_, upgrade)| &upgrade.settings);
+    let configs = network.nodes.iter().map(|node| &node.config).chain([&network.config]);
+    let configs = configs.chain(upgrades().map(|settings| &settings.config));
+    let configured = configs.filter_map(|config| config.get(MINIMUM_GAS_PRICES)?.as_str());
+    let mut prices: Vec<String> = configured.map(str::to_owned).collect();
+    for node in &network.nodes {
+        let file = operator_files::read(plan, node, APP_FILE)?.unwrap_or_default();
+        prices.extend(file.get(key).and_then(toml::Value::as_str).map(str::to_owned));
+    }
+    // A template need not be TOML before it is rendered, so its words are searched like those of a command line.
+    let mut texts: Vec<String> = upgrades().map(|settings| settings.args.join(" ")).collect();
+    let overrides = &network.overrides;
+    for layer in (overrides.versions.values().chain(overrides.groups.values())).chain([&overrides.network]) {
+        texts.push(layer.args.to_string());
+        if let Some(FileSource::Template(template)) = layer.files.get(APP_FILE) {
+            texts.extend(template.read().map(str::to_owned));
+        }
+    }
+    for line in texts
+        .iter()
+        .flat_map(|text| text.lines())
+        .filter(|line| !line.starts_with('#'))
+    {
+        let mut words = line.split([' ', '=', '"', '\'']).filter(|word| !word.is_empty());
+        if words.any(|word| word.trim_prefix("--") == key) {
+            prices.extend(words.next().map(str::to_owned));
+        }
+    }
+    Ok(prices)
 }
 
 /// Returns an error if a step proposes an upgrade, but no node can report the proposal's result and ID.
 fn check_tx_index(plan: &Plan) -> Result<(), PathError> {
-    const KEY: &str = "tx_index.indexer";
     let network = &plan.network;
     let mut indexers = network
         .nodes
         .iter()
-        .map(|node| node.config.get(KEY).or(network.config.get(KEY)));
+        .map(|node| node.config.get(INDEXER).or(network.config.get(INDEXER)));
     if plan.proposals().next().is_some() && indexers.all(|indexer| indexer.is_some_and(|name| *name == "null")) {
         let reason = "an upgrade `plan` needs the transaction index of at least one node; set it to \"kv\"";
-        return Err(PathError::invalid(KEY, reason));
+        return Err(PathError::invalid(INDEXER, reason));
     }
     Ok(())
 }
 
-/// Returns an error for the first key of the genesis or of `app.toml` that the binary does not know.
-fn check_keys(plan: &Plan, defaults: &Value, job: &JobOutput) -> Result<(), PathError> {
-    let app = job.files.get("genesis/config/app.toml");
-    let app = app.map(|bytes| String::from_utf8_lossy(bytes)).unwrap_or_default();
+/// Returns an error for the first key of the genesis that the binary does not know.
+fn check_genesis_keys(plan: &Plan, defaults: &Value) -> Result<(), PathError> {
     // A scenario may name the consensus parameters in either layout.
     let params = defaults
         .pointer("/consensus/params")
         .or(defaults.get("consensus_params"));
-    let mut known = json!({ "genesis": {
+    let known = json!({ "genesis": {
         "app_state": defaults["app_state"], "consensus": { "params": params }, "consensus_params": params,
     } });
-    known["app"] = toml::from_str(&app).unwrap_or_default();
-    let core = job.files.get("genesis/config/config.toml");
-    known["core"] = core.and_then(|bytes| toml::from_slice(bytes).ok()).unwrap_or_default();
-
-    // The binaries of other versions may have other keys.
-    let network = &plan.network;
-    let nodes = network.nodes.iter().filter(|node| node.version == network.version);
-    let upgrades = plan.upgrades().filter(|(_, upgrade)| upgrade.to == network.version);
-    let configs = (nodes.map(|node| &node.config)).chain(upgrades.map(|(_, upgrade)| &upgrade.settings.config));
-    for key in network.config.keys().chain(configs.flat_map(BTreeMap::keys)) {
-        let name = key.rsplit('.').next().unwrap_or_default();
-        // `app.toml` lists a key without a default as a comment.
-        let is_app_key = key.starts_with(APP) && !app.contains(&format!("# {name} ="));
-        let is_genesis_key = key.starts_with("genesis.app_state.") || key.starts_with("genesis.consensus");
-        let is_genesis_key = is_genesis_key && !genesis::may_add_key(plan, key);
-        if (is_app_key || is_genesis_key || key.starts_with(CORE)) && is_unknown(&known, key) {
+    for key in plan.network.config.keys() {
+        let is_checked = key.starts_with("genesis.app_state.") || key.starts_with("genesis.consensus");
+        if is_checked && !genesis::may_add_key(plan, key) && is_unknown(&known, key) {
             let problem = format!(
                 "it would have no effect, as `init` of version {} writes no such key",
-                network.version
+                plan.network.version
             );
             let help = suggest_key(&known, key).map(|help| format!("; {help}"));
             return Err(PathError::invalid(key, problem + &help.unwrap_or_default()));

@@ -9,11 +9,9 @@ use trialnet_model::Plan;
 use trialnet_rpc::{Rpc, RpcError};
 
 use super::config::GAS_PRICE;
+use super::decimal::{self, ONE};
 use super::proto;
 use super::query::{is_unknown_method, query};
-
-/// A price of 1. The SDK's decimals have 18 digits after the point.
-const ONE: u128 = 1_000_000_000_000_000_000;
 
 /// Positive prices of a unit of gas by denomination, in multiples of 10^-18 tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,11 +29,10 @@ impl GasPrices {
         let mut prices = BTreeMap::new();
         for price in text.split([',', ';']).map(str::trim) {
             let (amount, denom) = price.split_at(price.find(|char: char| char.is_ascii_alphabetic())?);
-            let (whole, fraction) = amount.split_once('.').unwrap_or((amount, ""));
-            if amount.is_empty() || fraction.len() > 18 || !is_denom(denom) {
+            if !is_denom(denom) {
                 return None;
             }
-            prices.insert(denom.to_owned(), format!("{whole}{fraction:0<18}").parse().ok()?);
+            prices.insert(denom.to_owned(), decimal::parse(amount.trim_end())?);
         }
         prices.retain(|_, price| *price > 0);
         Some(Self(prices))
@@ -53,7 +50,11 @@ impl GasPrices {
     /// Returns the fee for a gas limit, by denomination.
     pub(super) fn fee(&self, gas: u64) -> impl Iterator<Item = (String, u128)> {
         let fee = self.0.iter().map(move |(denom, price)| {
-            let amount = price.saturating_mul(gas.into()).div_ceil(ONE);
+            // A token with 18 decimals has prices whose product with the gas exceeds 128 bits.
+            let gas = u128::from(gas);
+            let amount = (price / ONE)
+                .saturating_mul(gas)
+                .saturating_add((price % ONE * gas).div_ceil(ONE));
             (denom.clone(), amount)
         });
         fee.filter(|(_, amount)| *amount > 0)
@@ -90,7 +91,7 @@ pub(super) async fn with_market_price<'a>(plan: &'a Plan, rpc: &Rpc) -> Result<C
 impl fmt::Display for GasPrices {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let prices = self.0.iter().map(|(denom, price)| {
-            let number = format!("{}.{:018}", price / ONE, price % ONE);
+            let number = decimal::format(*price);
             format!("{}{denom}", number.trim_end_matches('0').trim_end_matches('.'))
         });
         f.write_str(&prices.into_iter().collect::<Vec<_>>().join(","))
@@ -116,6 +117,8 @@ mod tests {
         assert_eq!(prices.to_string(), "0.025stake,10uatom");
         let fee: Vec<_> = prices.fee(500_041).collect();
         assert_eq!(fee, [("stake".into(), 12_502), ("uatom".into(), 5_000_410)]);
+        let high = GasPrices::parse("4000000000000000atoken").unwrap();
+        assert_eq!(high.fee(500_000).next().unwrap().1, 2 * 10_u128.pow(21));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::accounts::{account, account_number, accounts, denom, operator};
 use super::config::BOND_DENOM;
 use super::fee::{GasPrices, is_denom};
 use super::import;
-use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER};
+use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER, commission};
 use crate::cometbft::consensus_key;
 
 /// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
@@ -240,6 +240,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
             moniker: &node.name,
             key: &key.public,
             power: node.power,
+            commission: commission(plan),
         };
         let name = operator(&node.name);
         let number = if numbered { account_number(plan, &name) } else { 0 };

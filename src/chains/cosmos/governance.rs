@@ -146,6 +146,7 @@ fn build_submission(
     let plan = proto::Plan {
         name: proposal.plan.clone(),
         height: proposal.height,
+        info: proposal.info.clone(),
     };
     let mut submit = proto::MsgSubmitProposal {
         initial_deposit: deposit_params.min_deposit,

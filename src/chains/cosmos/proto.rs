@@ -117,7 +117,7 @@ messages! {
     SigningInfo { jailed_until: Timestamp = (message required, 4), tombstoned: bool = (bool, 5) }
 
     // cosmos.upgrade.v1beta1
-    Plan { name: String = (string, 1), height: u64 = (uint64, 3) }
+    Plan { name: String = (string, 1), height: u64 = (uint64, 3), info: String = (string, 4) }
     MsgSoftwareUpgrade { authority: String = (string, 1), plan: Plan = (message required, 2) }
     SoftwareUpgradeProposal {
         title: String = (string, 1),

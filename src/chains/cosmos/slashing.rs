@@ -1,12 +1,13 @@
 //! Queries to the staking and slashing modules about penalties.
 
 use bech32::{Bech32, Hrp};
-use trialnet_model::Network;
+use trialnet_model::{Network, Plan};
 use trialnet_rpc::{Rpc, RpcError};
 
-use super::proto;
+use super::accounts::{consensus_prefix, denom};
 use super::query::decode;
 use super::tx::TOKENS_PER_POWER;
+use super::{decimal, proto};
 use crate::cometbft::consensus_key;
 
 /// The number of decimal places with which the SDK encodes a `Dec`, as an integer.
@@ -14,8 +15,8 @@ const DEC_PLACES: usize = 18;
 
 /// Returns how much stake the validator with this `operator` address has lost, such as `5 of 100 stake`; `None` unless
 /// the validator is tombstoned.
-pub(super) async fn tombstone(rpc: &Rpc, operator: &str, denom: &str) -> Result<Option<String>, RpcError> {
-    if !read_signing_info(rpc, operator).await?.tombstoned {
+pub(super) async fn tombstone(plan: &Plan, rpc: &Rpc, operator: &str) -> Result<Option<String>, RpcError> {
+    if !read_signing_info(plan, rpc, operator).await?.tombstoned {
         return Ok(None);
     }
     // A share is worth one token until a slash.
@@ -29,12 +30,16 @@ pub(super) async fn tombstone(rpc: &Rpc, operator: &str, denom: &str) -> Result<
         .unwrap_or_default();
     let staked: u128 = whole_shares.parse().map_err(RpcError::invalid_response)?;
     let left: u128 = tokens.parse().map_err(RpcError::invalid_response)?;
-    Ok(Some(format!("{} of {staked} {denom}", staked.saturating_sub(left))))
+    Ok(Some(format!(
+        "{} of {staked} {}",
+        staked.saturating_sub(left),
+        denom(plan)
+    )))
 }
 
 /// Returns the Unix time in seconds after which the validator with this `operator` address can be unjailed.
-pub(super) async fn jailed_until(rpc: &Rpc, operator: &str) -> Result<u64, RpcError> {
-    Ok(read_signing_info(rpc, operator).await?.jailed_until.seconds + 1)
+pub(super) async fn jailed_until(plan: &Plan, rpc: &Rpc, operator: &str) -> Result<u64, RpcError> {
+    Ok(read_signing_info(plan, rpc, operator).await?.jailed_until.seconds + 1)
 }
 
 /// Returns the stake that remains of `tokens` after a slash for downtime, which is a fraction of the voting power.
@@ -42,10 +47,8 @@ pub(super) fn slash_for_downtime(network: &Network, tokens: u128) -> u128 {
     let fraction = network
         .config
         .get("genesis.app_state.slashing.params.slash_fraction_downtime");
-    let text = fraction.and_then(|value| value.as_str()).unwrap_or("0");
-    let (whole, digits) = text.split_once('.').unwrap_or((text, ""));
-    let scaled: u128 = format!("{whole}{digits:0<18.18}").parse().unwrap_or(0);
-    let slashed = (tokens / TOKENS_PER_POWER).saturating_mul(scaled) / (10_u128.pow(18) / TOKENS_PER_POWER);
+    let scaled = fraction.and_then(decimal::from_json).unwrap_or(0);
+    let slashed = (tokens / TOKENS_PER_POWER).saturating_mul(scaled) / (decimal::ONE / TOKENS_PER_POWER);
     tokens.saturating_sub(slashed)
 }
 
@@ -55,10 +58,9 @@ async fn read_validator(rpc: &Rpc, operator: &str) -> Result<proto::Validator, R
     Ok(response.validator)
 }
 
-async fn read_signing_info(rpc: &Rpc, operator: &str) -> Result<proto::SigningInfo, RpcError> {
+async fn read_signing_info(plan: &Plan, rpc: &Rpc, operator: &str) -> Result<proto::SigningInfo, RpcError> {
     let proto::PubKey { key } = decode(&read_validator(rpc, operator).await?.consensus_pubkey.value)?;
-    let (prefix, _) = operator.rsplit_once("valoper1").unwrap_or_default();
-    let prefix = Hrp::parse_unchecked(&format!("{prefix}valcons"));
+    let prefix = Hrp::parse_unchecked(&consensus_prefix(plan));
     let address = bech32::encode::<Bech32>(prefix, &consensus_key::address_of(&key)).unwrap_or_default();
     let response: proto::QuerySigningInfoResponse =
         query(rpc, "/cosmos.slashing.v1beta1.Query/SigningInfo", &address).await?;

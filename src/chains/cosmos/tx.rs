@@ -8,9 +8,11 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trialnet_chain::keys::Purpose;
 use trialnet_chain::keys::secp256k1::Key;
-use trialnet_model::KeySeed;
+use trialnet_model::{KeySeed, Plan};
 use trialnet_template::bech32::bech32_address;
 
+use super::config::COMMISSION_RATE;
+use super::decimal::{self, ONE};
 use super::fee::GasPrices;
 use super::proto::{self, Any, Coin, any};
 
@@ -19,16 +21,20 @@ pub(super) const STAKE: &str = "stake";
 /// The number of staked tokens per unit of voting power (the SDK's `DefaultPowerReduction`).
 pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
 
+/// The commission rate of a validator unless the chain requires more: 10 %.
+pub(super) const DEFAULT_COMMISSION: u128 = ONE / 10;
+
 /// The gas limit of a transaction without a memo.
 pub(super) const GAS: u64 = 500_000;
 const GAS_PER_BYTE: u64 = 10;
 /// The protobuf value of `SIGN_MODE_DIRECT`, in which a signature covers the transaction's protobuf bytes.
 const DIRECT: i32 = 1;
 
-/// A Cosmos SDK account: its signing key, and the chain's address prefix and staking token.
+/// A Cosmos SDK account: its signing key, and the chain's address prefixes and staking token.
 pub(super) struct Account {
     key: Key,
     prefix: String,
+    operator_prefix: String,
     denom: String,
 }
 
@@ -38,14 +44,19 @@ impl Account {
         Self {
             key: Key::derive(seed, Purpose::Account, name),
             prefix: prefix.to_owned(),
+            operator_prefix: format!("{prefix}valoper"),
             denom: STAKE.to_owned(),
         }
     }
 
-    /// Returns this account on a chain whose staking token is `denom`.
-    pub(super) fn with_denom(self, denom: &str) -> Self {
+    /// Returns this account on a chain with this staking token and this prefix of operator addresses.
+    pub(super) fn on_chain(self, denom: &str, operator_prefix: String) -> Self {
         let denom = denom.to_owned();
-        Self { denom, ..self }
+        Self {
+            operator_prefix,
+            denom,
+            ..self
+        }
     }
 
     /// Returns an amount of the staking token.
@@ -60,7 +71,7 @@ impl Account {
 
     /// Returns the account's validator operator address, such as `cosmosvaloper1…`.
     pub(super) fn operator(&self) -> String {
-        self.bech32(&format!("{}valoper", self.prefix))
+        self.bech32(&self.operator_prefix)
     }
 
     /// Returns the account's address in Bech32 (BIP-173) with the given prefix. It is empty for an invalid prefix,
@@ -159,16 +170,26 @@ pub(super) fn send(from: &Account, to: &Account, amount: u64) -> Any {
     any("/cosmos.bank.v1beta1.MsgSend", &send)
 }
 
+/// Returns the commission rate of the validators that trialnet creates, in multiples of 10^-18.
+pub(super) fn commission(plan: &Plan) -> u128 {
+    let rate = plan.network.config.get(COMMISSION_RATE);
+    rate.and_then(decimal::from_json).unwrap_or(DEFAULT_COMMISSION)
+}
+
 /// A validator to create: its moniker, its consensus key (in Base64) and its voting power.
 pub(super) struct Candidate<'a> {
     pub(super) moniker: &'a str,
     pub(super) key: &'a str,
     pub(super) power: u64,
+    /// The commission rate, in multiples of 10^-18.
+    pub(super) commission: u128,
 }
 
 impl Candidate<'_> {
-    /// The arbitrary commission settings of every validator: the rate, the maximum rate and the maximum daily change.
-    const RATES: [&'static str; 3] = ["0.100000000000000000", "0.200000000000000000", "0.010000000000000000"];
+    /// Returns the commission rate, the maximum rate and the maximum daily change, in multiples of 10^-18.
+    fn rates(&self) -> [u128; 3] {
+        [self.commission, self.commission.max(ONE / 5), ONE / 100]
+    }
 
     fn key_type_url(&self) -> String {
         format!(
@@ -179,9 +200,7 @@ impl Candidate<'_> {
 
     /// Builds the message that creates this validator, with `account` as its operator.
     pub(super) fn message(&self, account: &Account) -> Any {
-        // Decimals are encoded as integer multiples of 10^-18.
-        let [rate, max_rate, max_change] =
-            Self::RATES.map(|rate| rate.replace('.', "").trim_start_matches('0').to_owned());
+        let [rate, max_rate, max_change] = self.rates().map(|rate| rate.to_string());
         let moniker = self.moniker.to_owned();
         let key = BASE64.decode(self.key).unwrap_or_default();
         let create = proto::MsgCreateValidator {
@@ -210,7 +229,7 @@ impl Candidate<'_> {
             prices: GasPrices::default(),
         };
         let tx = build_tx(body(&self.message(account), ""), GAS, account, &signer_data);
-        let [rate, max_rate, change] = Self::RATES;
+        let [rate, max_rate, change] = self.rates().map(decimal::format);
         let public_key = BASE64.encode(account.key.compressed_point());
         json!({
             "body": {
@@ -297,6 +316,7 @@ pub(super) mod tests {
             moniker: "validator-0",
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
             power: 10,
+            commission: DEFAULT_COMMISSION,
         };
         let hashes = [
             hash_signed(&send(&account, &receiver, 1), "", 0),
@@ -345,6 +365,7 @@ pub(super) mod tests {
             moniker: "validator-0",
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
             power: 10,
+            commission: DEFAULT_COMMISSION,
         };
         let genesis = candidate.genesis_tx(&account, 0, "a-chain");
         let signer_data = SignerData {

@@ -84,7 +84,13 @@ impl Objects {
         let prober = &network.faults.prober;
         let id = &fault.id;
         let nodes = fault.targets.nodes();
-        let version = change.expect_version.as_deref();
+        let version = (change.expect_version.as_ref().zip(change.group.as_ref())).and_then(|(declared, group)| {
+            network
+                .prepared
+                .versions
+                .expected(&network.plan, &group.version, declared)
+        });
+        let version = version.as_deref();
         let reporting = version.map(|version| format!(" and report version {version}"));
         let expected = format!(
             "new pods of {} respond{} within {}",

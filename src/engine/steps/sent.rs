@@ -129,9 +129,10 @@ impl SentSteps {
             chain,
             prepared,
             faults,
+            engine,
             ..
         } = &*self.runner.network;
-        prepared.add_step(plan, step, *chain, &*self.deployer).await?;
+        Box::pin(prepared.add_step(plan, step, *chain, &*self.deployer, engine)).await?;
         self.deployer.prepare_sent_step(&self.runner.network.plan, plan).await?;
         faults.calibrate_clocks(plan).await
     }

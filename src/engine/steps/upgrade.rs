@@ -12,7 +12,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::upgrade::{Batch, Gate, OnFailure, Upgrade};
 use trialnet_model::record::{Record, UpgradeState};
 use trialnet_model::sync::lock;
-use trialnet_model::{Fault, Ms, NodeName};
+use trialnet_model::{Fault, Ms, NodeName, Version};
 use trialnet_tasks::join_all;
 
 use self::replace::restart_batch;
@@ -39,6 +39,10 @@ struct NodeUpgrade {
     rollback: bool,
     /// The version string that the node must report afterwards; `None` if unknown.
     expected_version: Option<String>,
+    /// Whether the scenario states that string. Otherwise the binary has.
+    is_declared: bool,
+    /// Whether the version string cannot show that the binary has changed, so that the executable files must.
+    compares_executables: bool,
     /// The genesis that the node must report afterwards; `None` if the genesis does not change.
     genesis: Option<String>,
     spec: NodeSpec,
@@ -257,18 +261,21 @@ impl Upgrades {
         rollback: bool,
     ) -> Result<NodeUpgrade, InfraError> {
         let from = self.revisions.revision_of(&network.plan, node);
-        let (to, expected_version) = if rollback {
-            let to = self.revisions.roll_back(&upgrade.id, node);
-            let version = network.plan.versions.get(&to.version);
-            (to, version.and_then(|version| version.reported_version.clone()))
+        let (plan, versions) = (&network.plan, &network.prepared.versions);
+        let (to, declared) = if rollback {
+            (self.revisions.roll_back(&upgrade.id, node), "")
         } else {
             let to = Revision {
                 version: upgrade.to.clone(),
                 upgrade: upgrade.id.clone(),
             };
             self.revisions.upgrade(node, from.clone(), to.clone());
-            (to, Some(upgrade.expect_version.clone()))
+            (to, upgrade.expect_version.as_str())
         };
+        let expected_version = versions.expected(plan, &to.version, declared);
+        let program = |revision: &Revision| plan.versions.get(&revision.version).map(Version::executable);
+        let is_ambiguous = expected_version.is_none() || expected_version == versions.reported(plan, &from.version);
+        let compares_executables = upgrade.expect_version.is_empty() && is_ambiguous && program(&from) != program(&to);
         let specs = Arc::clone(&lock(&network.prepared.upgrade_specs));
         let reports = network.chain.capabilities().genesis_reports;
         let spec_of = |revision: &Revision| specs.get(&(node.clone(), revision.upgrade.clone()));
@@ -282,6 +289,8 @@ impl Upgrades {
             node: node.clone(),
             rollback,
             expected_version,
+            is_declared: !upgrade.expect_version.is_empty(),
+            compares_executables,
             genesis: genesis_of(&to).filter(|genesis| Some(genesis) != genesis_of(&from).as_ref()),
             spec,
             key_files: network

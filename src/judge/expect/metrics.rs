@@ -149,11 +149,7 @@ impl<'a> Comparison<'a> {
         let holds = match (&self.test, value) {
             (Test::InRange(bounds), Value::Number(number)) => bounds.contains(number),
             (Test::InRange(bounds), Value::Between(least, most)) => bounds.contains_uncertain(least, most)?,
-            (Test::IsVersion(name), Value::Text(reported)) => {
-                let version = view.run.plan().versions.get(*name);
-                let alias = version.and_then(|version| version.reported_version.as_deref());
-                (alias.into_iter().chain([*name])).any(|expected| trialnet_model::Version::matches(reported, expected))
-            }
+            (Test::IsVersion(name), Value::Text(reported)) => runs_version(view, node, reported, name),
             (Test::HasValidators(count, powers), Value::Validators(set)) => {
                 let members = set.powers.values().filter(|power| **power > 0).count() as u64;
                 count.is_none_or(|count| count == members)
@@ -237,4 +233,27 @@ impl Metric {
 
 fn describe_powers(powers: &BTreeMap<String, u64>) -> impl Iterator<Item = String> {
     powers.iter().map(|(name, power)| format!("{name}={power}"))
+}
+
+/// Returns whether a `node` that has `reported` a version string runs the version `name`, which may be such a string.
+fn runs_version(view: &View, node: &NodeTrack, reported: &str, name: &str) -> bool {
+    let Some(own) = view.run.reported_version(name) else {
+        return trialnet_model::Version::matches(reported, name);
+    };
+    // Two releases can report the same string. Only their upgrade tells them apart.
+    if node.version() != name && view.run.reported_version(node.version()) == Some(own) {
+        let program = |name| {
+            view.run
+                .plan()
+                .versions
+                .get(name)
+                .map(trialnet_model::Version::executable)
+        };
+        if program(name) != program(node.version()) {
+            return false;
+        }
+    }
+    [own, name]
+        .iter()
+        .any(|expected| trialnet_model::Version::matches(reported, expected))
 }

@@ -90,6 +90,7 @@ pub(super) fn is_quiet(run: &Run, record: &Record) -> bool {
         | Record::LogsRead { .. }
         | Record::PollDelay { .. }
         | Record::CpuWait { .. }
+        | Record::BinaryVersion { .. }
         | Record::Warning(_)
         | Record::Phase(_)
         | Record::Tick => true,

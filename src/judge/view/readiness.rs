@@ -1,5 +1,6 @@
 //! Decides when the network is ready for the first step.
 
+use trialnet_model::NodeName;
 use trialnet_model::{Invariant, Start};
 
 use crate::text::join_list;
@@ -80,6 +81,13 @@ impl View {
         let first = network.initial_height.unwrap_or(1);
         let mut nodes = self.nodes.chain_nodes().iter();
         nodes.any(|node| self.starts_with_network(node.id()) && node.polls().max_height() <= first)
+    }
+
+    /// Returns the node whose log best explains why the network is not ready: the first that does not respond.
+    #[must_use]
+    pub fn first_unresponsive_node(&self) -> Option<NodeName> {
+        let node = *self.list_unresponsive_initial_nodes().first()?;
+        Some(self.nodes[node].name().clone())
     }
 
     /// Returns the nodes that start with the network and do not respond.

@@ -36,6 +36,8 @@ pub(crate) struct Run {
     infra_lost: bool,
     /// A pod or the namespace was deleted externally, which explains whatever happens to the nodes afterwards.
     deleted_externally: bool,
+    /// The version that each binary has stated, by the scenario's name for it.
+    binary_versions: BTreeMap<String, String>,
 }
 
 impl Run {
@@ -72,6 +74,12 @@ impl Run {
 
     pub(crate) const fn plan(&self) -> &Arc<Plan> {
         &self.plan
+    }
+
+    /// Returns the version string that nodes of the version `name` report; `None` if it is unknown.
+    pub(crate) fn reported_version(&self, name: &str) -> Option<&str> {
+        let declared = self.plan.versions.get(name)?.reported_version.as_ref();
+        declared.or(self.binary_versions.get(name)).map(String::as_str)
     }
 
     pub(crate) const fn now(&self) -> Ms {
@@ -145,6 +153,9 @@ impl Run {
             Record::Phase(Phase::Auditing) => self.auditing = self.auditing.or(now),
             Record::Phase(Phase::TearingDown) => self.closed = self.closed.or(now),
             Record::End => self.ended = self.ended.or(now),
+            Record::BinaryVersion { name, reported } => {
+                self.binary_versions.insert(name.clone(), reported.clone());
+            }
             Record::StepSent(sent) => {
                 let index = Arc::make_mut(&mut self.plan).add_step(sent);
                 self.index_step(index, &sent.step);

@@ -5,6 +5,7 @@ use kube::core::{ApiResource, GroupVersion, Request as Path};
 use kube::discovery::{ApiCapabilities, Discovery, Scope};
 use serde_json::Value;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::kubernetes::yaml;
 
 use super::failure::{Operation, Verb};
 use super::{Api, Manifest, TOTAL_TIMEOUT, if_found, select};
@@ -40,11 +41,12 @@ impl Kinds {
     /// # Errors
     /// If the text is invalid, the cluster lacks a kind, or an object would be outside the namespace and so outlive it.
     pub(crate) fn parse(&self, text: &str, namespace: &str) -> Result<Vec<Manifest>, InfraError> {
-        let options = serde_saphyr::options! { with_snippet: false };
-        let documents = serde_saphyr::from_multiple_with_options::<Value>(text, options);
-        let documents = documents.context(InfraCode::ObjectInvalid, "a rendered manifest is not valid YAML")?;
-        let objects = documents.into_iter().filter(|document| !document.is_null());
-        objects.map(|value| self.to_manifest(value, namespace)).collect()
+        let objects =
+            yaml::parse_objects(text).context(InfraCode::ObjectInvalid, "a rendered manifest is not valid YAML")?;
+        objects
+            .into_iter()
+            .map(|value| self.to_manifest(value, namespace))
+            .collect()
     }
 
     fn to_manifest(&self, mut value: Value, namespace: &str) -> Result<Manifest, InfraError> {
@@ -59,7 +61,10 @@ impl Kinds {
         let group_version = version.parse::<GroupVersion>().ok();
         let found = group_version.and_then(|parsed| self.0.resolve_gvk(&parsed.with_kind(kind)));
         let resource = require_namespaced(found, &format!("{kind} in {version}"))?;
-        if let Some(other) = value["metadata"]["namespace"].as_str().filter(|own| *own != namespace) {
+        if let Some(other) = value["metadata"]["namespace"]
+            .as_str()
+            .filter(|own| !["", namespace].contains(own))
+        {
             let error = invalid(format!(
                 "{kind} {name} names the namespace {other}, which trialnet would not remove"
             ));

@@ -82,8 +82,9 @@ async fn copy_into_stores(
         if copied.is_ok_and(|copied| copied.trim() == id) && store.list().await?.lines().contains(&reference.as_str()) {
             continue;
         }
-        let pipeline = r#""$0" save "$1" | "$0" exec -i "$2" ctr -n k8s.io images import --digests -"#;
-        let import = Invocation::new("sh", &["-c", pipeline, engine, name, node], LOAD_TIMEOUT);
+        let pipeline = r#""$0" save "$1" | "$0" exec -i "$2" ctr -n k8s.io images import --digests ${3:+"$3"} -"#;
+        let snapshotter = store.snapshotter_flag().await.unwrap_or_default();
+        let import = Invocation::new("sh", &["-c", pipeline, engine, name, node, &snapshotter], LOAD_TIMEOUT);
         import.output().await?;
         // podman gives a short name the registry `localhost`, but the kubelet looks for it under `docker.io`.
         let in_podman = full_reference(&format!("localhost/{name}"));
@@ -165,10 +166,14 @@ async fn load_into_stores(
 }
 
 async fn load_into_store(store: &Store<'_>, images: &[BuiltImage]) -> Result<(), CommandError> {
-    for image in missing_from(&[store.list().await?], images) {
+    let (list, snapshotter) = tokio::join!(store.list(), store.snapshotter_flag());
+    for image in missing_from(&[list?], images) {
         let import = || {
             let image = image.clone();
-            store.import().with_stdin(move |out| image.write(out)).output()
+            store
+                .import(snapshotter.as_deref())
+                .with_stdin(move |out| image.write(out))
+                .output()
         };
         import.retry([Duration::ZERO; IMPORT_ATTEMPTS - 1].into_iter()).await?;
     }

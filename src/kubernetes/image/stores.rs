@@ -45,16 +45,23 @@ impl Store<'_> {
         }
     }
 
-    /// Returns the command that imports an image archive from its standard input.
-    pub(super) fn import(&self) -> Invocation {
+    /// Returns the flag that makes `ctr` unpack an image for the kubelet's snapshotter, which `ctr` does not know. `None`
+    /// if the store needs none, or does not tell it.
+    pub(super) async fn snapshotter_flag(&self) -> Option<String> {
+        let Self::Container { engine, node } = self else {
+            return None;
+        };
+        let file_systems = query(engine, &["exec", node, "crictl", "imagefsinfo"]).await.ok()?;
+        Some(format!("--snapshotter={}", find_snapshotter(&file_systems)?))
+    }
+
+    /// Returns the command that imports an image archive from its standard input, with the [`Self::snapshotter_flag`].
+    pub(super) fn import(&self, snapshotter: Option<&str>) -> Invocation {
         match self {
             Self::Container { engine, node } => {
-                let import = ["images", "import", "--all-platforms", "--digests", "-"];
-                Invocation::new(
-                    engine,
-                    &[&["exec", "-i", node][..], &CTR, &import].concat(),
-                    LOAD_TIMEOUT,
-                )
+                let import = ["images", "import", "--all-platforms", "--digests"];
+                let args = [&["exec", "-i", node][..], &CTR, &import, snapshotter.as_slice(), &["-"]];
+                Invocation::new(engine, &args.concat(), LOAD_TIMEOUT)
             }
             Self::Client { program, args } => Invocation::new(program, &[args, &["load"][..]].concat(), LOAD_TIMEOUT),
         }
@@ -145,6 +152,12 @@ async fn find_in_rancher_desktop(rdctl: &str) -> Result<Store<'_>, BoxError> {
     Ok(Store::Client { program: rdctl, args })
 }
 
+/// Returns the snapshotter that the output of `crictl imagefsinfo` names in its mount point.
+fn find_snapshotter(file_systems: &str) -> Option<&str> {
+    let (_, rest) = file_systems.split_once("/io.containerd.snapshotter.v1.")?;
+    rest.split(['"', '/']).next()
+}
+
 /// Runs a short command, and returns its output.
 pub(super) async fn query(binary: &str, args: &[&str]) -> Result<String, CommandError> {
     Invocation::new(binary, args, QUERY_TIMEOUT).output().await
@@ -153,4 +166,20 @@ pub(super) async fn query(binary: &str, args: &[&str]) -> Result<String, Command
 /// Runs containerd's client in the container of a cluster node, and returns its output.
 pub(super) async fn ctr(engine: &str, node: &str, args: &[&str]) -> Result<String, CommandError> {
     query(engine, &[&["exec", node][..], &CTR, args].concat()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_mount_point_names_the_snapshotter() {
+        let output =
+            r#"{ "fsId": { "mountpoint": "/var/lib/containerd/io.containerd.snapshotter.v1.fuse-overlayfs" } }"#;
+        assert_eq!(find_snapshotter(output), Some("fuse-overlayfs"));
+        assert_eq!(
+            find_snapshotter(r#"{ "mountpoint": "/var/lib/containers/storage" }"#),
+            None
+        );
+    }
 }

@@ -36,6 +36,9 @@ pub(super) async fn reserve_services(env: &Environment, addresses: &mut Addresse
         manifests.extend(objects::node_service(name, ports.collect(), &options));
     }
     env.api.apply(&manifests).await?;
+    if options.settings.dial_by_name {
+        return Ok(());
+    }
     let services: Vec<v1::Service> = env.api.list(Some(&env.scope.namespace), NODE).await?;
     let cluster_ip = |service: &v1::Service| service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok();
     let ips: BTreeMap<NodeName, IpAddr> = (services.iter())

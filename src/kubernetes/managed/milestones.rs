@@ -76,7 +76,8 @@ async fn record_milestones(pods: &RunPods, nodes: &[NodeName], has_volumes: bool
     wait_for_pods(pods, nodes, |_| true).await;
     pods.record(Record::Milestone(Milestone::PodsCreated));
     let scheduled = || wait_for_pods(pods, nodes, |pod| pod.host.is_some());
-    if !has_volumes {
+    let needs_volume = |pod: &Pod| pod.has_persistent_volume;
+    if !has_volumes && pods.watcher.with_view(|view| view.pods.values().any(needs_volume)) {
         // The scheduler binds a pod only after its volumes.
         tokio::select! {
             () = claims::wait_until_bound(&pods.api, &pods.scope) => {}

@@ -15,6 +15,7 @@ use trialnet_engine::backend::{BoxFuture, NodeOps, Nodes, Pods, ProcessOp, unkno
 use trialnet_model::definition::spec::{Component, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput};
+use trialnet_model::plan::service::Service;
 use trialnet_model::record::Record;
 use trialnet_model::record::process::{ContainerIdentity, NodeState, ProcessUsage, Replacement};
 use trialnet_model::sync::lock;
@@ -214,12 +215,32 @@ impl Network {
         }
     }
 
+    /// Starts sending the large files to the pods, whose containers wait for them.
+    pub(super) fn start_uploads(&self) {
+        for node in self.nodes.values() {
+            *lock(&node.uploader) = upload::spawn(&self.pods, &node.spec);
+        }
+    }
+
+    /// Waits until the Service of the genesis server, if the network has one, leads to its pod.
+    pub(super) async fn wait_for_genesis_server(&self, env: &Environment) -> Result<(), InfraError> {
+        /// The time that kube-proxy may take to add an endpoint, which no object reports.
+        const ROUTING_DELAY: Ms = Ms::secs(2);
+        let Some(server) = self.nodes.get(Service::GENESIS_SERVER) else {
+            return Ok(());
+        };
+        let none = BTreeSet::new();
+        tokio::select! {
+            () = server.first().control.wait_until_up(true) => {}
+            (_, error) = self.wait_for_pod_error(env, &none) => return Err(error),
+        }
+        tokio::time::sleep(ROUTING_DELAY.duration()).await;
+        Ok(())
+    }
+
     /// Waits until all supervisors and node agents respond. Then starts the task that reports pods that cannot run.
     pub(super) async fn start(self, env: &Arc<Environment>) -> Result<NodeOps, InfraError> {
         let network = Arc::new(self);
-        for node in network.nodes.values() {
-            *lock(&node.uploader) = upload::spawn(&network.pods, &node.spec);
-        }
         let ready = async {
             network.mount_disks(env).await?;
             for node in network.nodes.values() {
@@ -386,6 +407,20 @@ impl Nodes for Network {
         Box::pin(async move {
             let components = try_join_all(self.node(node)?.supervisors.iter().map(Supervisor::state)).await?;
             Ok(NodeState { components })
+        })
+    }
+
+    fn executables<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+        Box::pin(async move {
+            let mut checksums = BTreeSet::new();
+            for supervisor in &self.node(node)?.supervisors {
+                checksums.extend(
+                    supervisor
+                        .request::<Vec<String>>(SupervisorRequest::Executables)
+                        .await?,
+                );
+            }
+            Ok(checksums)
         })
     }
 

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::{Component as Part, Path, PathBuf};
 use std::sync::Arc;
 
+use itertools::Itertools as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::{Value, json};
@@ -80,6 +81,19 @@ impl MountedFiles {
         names: &mut FileNames,
     ) -> Result<Self, InfraError> {
         let mut mounted = Self::default();
+        let settings = &options.settings;
+        let has_proxies = settings.deployed.is_empty() && !settings.dial_by_name;
+        let proxied = if has_proxies { links } else { &[] };
+        // The pods of a deployed group may come later. A node that tells its peers its own name resolves that too.
+        let named = links
+            .iter()
+            .flat_map(|link| [(&link.from, &link.port), (&link.to, &link.port)]);
+        let named = named
+            .filter(|(node, _)| settings.dial_by_name && !settings.is_deployed(node))
+            .unique();
+        let peer_names: Vec<(String, u16)> = named
+            .filter_map(|(node, port)| Some((options.scope.name(node), *addresses.nodes.get(node)?.ports.get(port)?)))
+            .collect();
         // The files of earlier components, each with the user that writes it.
         let mut earlier: Vec<(Option<u32>, SpecFile)> = Vec::new();
         for (index, component) in spec.components.iter().enumerate() {
@@ -111,13 +125,14 @@ impl MountedFiles {
                 home: home(spec),
                 volumes: spec.volumes.iter().map(|volume| pod::volume_path(volume)).collect(),
                 files,
-                links: outbound_links(spec, index, addresses, links)?,
+                links: outbound_links(spec, index, addresses, proxied)?,
                 control: control_port(index),
                 tunnel: tunnel_port(index),
                 token_digest: options.token_digest.clone(),
                 state: Path::new(pod::STATE).join(&component.name),
                 started: spec.started,
                 needs_fuse: options.fuse_nodes.contains(&spec.name),
+                peer_names: peer_names.clone(),
                 memory_limit: component.resources.memory_limit.clone(),
                 lease: options.fault_lease,
                 shapes: initial_link_shapes(spec, component, options),

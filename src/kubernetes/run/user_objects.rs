@@ -20,6 +20,8 @@ use crate::provider::IN_CLUSTER;
 /// The time that `helm` gets beyond its own timeout, so that it reports the cause itself.
 const HELM_SLACK: Duration = Duration::from_secs(30);
 
+const FORCE_CONFLICTS: &str = "--force-conflicts";
+
 /// Access to the objects of any kind in a namespace.
 pub(crate) struct UserObjects {
     api: Api,
@@ -49,7 +51,7 @@ impl UserObjects {
             Change::Patch { object, .. } => return self.kinds().await?.resolve(object).map(drop),
             Change::Release { name, chart, values } => {
                 let output = run_helm(env, (name, chart), values, &["--dry-run=server", "--output=json"]).await?;
-                let release: Value = serde_json::from_str(&output).context(InfraCode::Helm, "helm printed no JSON")?;
+                let release = parse_release(&output)?;
                 let parts = release["hooks"].as_array().into_iter().flatten().chain([&release]);
                 let texts = parts.filter_map(|part| part["manifest"].as_str());
                 texts.map(str::to_owned).collect()
@@ -120,6 +122,7 @@ async fn run_helm(
         format!("--namespace={}", env.scope.namespace),
         format!("--timeout={}s", timeout.as_secs()),
     ]);
+    flags.extend(applies_on_server().await.then(|| FORCE_CONFLICTS.to_owned()));
     // CRDs are cluster-scoped, so they would outlive the run.
     let mut args = vec![
         "upgrade",
@@ -147,7 +150,39 @@ async fn run_helm(
     })
 }
 
+/// Asks `helm` whether it uses server-side apply, as Helm 4 does. It then refuses to change a field that a `patch` step
+/// has set, unless it gets [`FORCE_CONFLICTS`].
+async fn applies_on_server() -> bool {
+    static ANSWER: OnceCell<bool> = OnceCell::const_new();
+    let ask = async || {
+        let help = Invocation::new("helm", &["upgrade", "--help"], HELM_SLACK)
+            .output()
+            .await;
+        help.map(|text| text.contains(FORCE_CONFLICTS))
+    };
+    // The command that follows reports a missing `helm`.
+    ANSWER.get_or_try_init(ask).await.is_ok_and(|answer| *answer)
+}
+
+/// Parses the JSON in the `output` of `helm`. Helm 4 prints the messages of an OCI registry before it.
+fn parse_release(output: &str) -> Result<Value, InfraError> {
+    let json = output.lines().find(|line| line.starts_with('{')).unwrap_or_default();
+    serde_json::from_str(json).context(InfraCode::Helm, "helm printed no JSON")
+}
+
 fn read_manifests(texts: &[TemplateText]) -> Result<Vec<String>, InfraError> {
     let read: Result<_, _> = texts.iter().map(|text| text.read().map(str::to_owned)).collect();
     read.context(InfraCode::ObjectInvalid, "cannot read a manifest")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_messages_of_a_registry_precede_the_release() {
+        let output = "Pulled: registry.example/node:0.1.0\nDigest: sha256:00\n{\"manifest\":\"a\"}\n";
+        assert_eq!(parse_release(output).unwrap()["manifest"], "a");
+        assert!(parse_release("Pulled: nothing").is_err());
+    }
 }

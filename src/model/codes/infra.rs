@@ -293,6 +293,10 @@ infra_codes! {
          half of it, because the node's database needs the rest. Raise `storage` in [backend.kubernetes].";
     Render = "infra/render", "the nodes' files could not be generated",
         "The finding has the chain adapter's error.";
+    ConfigKey = "infra/config-key", "a binary does not have a key of `config`",
+        "Before the nodes start, trialnet compares the scenario's keys with the files that the binary's own `init` \
+         writes. Correct the key or its value. If only some versions have the key, set it in the `config` of their \
+         group or upgrade. If the binary reads a key of `config.toml` that `init` does not write, prefix it with `core.`.";
     ClusterForbidden = "infra/cluster-forbidden", "the cluster denied a request",
         "An RBAC permission is missing (the finding names the verb and resource), or the credentials were rejected. \
          `trialnet rbac` prints the permissions that a run needs.";

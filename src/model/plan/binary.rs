@@ -77,6 +77,14 @@ pub fn as_version(word: &str) -> Option<&str> {
     (major.parse::<u32>().is_ok() && rest.starts_with(|char: char| char.is_ascii_digit())).then_some(version)
 }
 
+/// Returns the first version number in the `output` of a program, without build metadata. A pre-release keeps its
+/// suffix, so that it does not pass for the release.
+#[must_use]
+pub fn parse_version(output: &str) -> Option<&str> {
+    let mut words = output.split(|char: char| !char.is_ascii_alphanumeric() && !".-".contains(char));
+    words.find_map(as_version)?.split("-stable").next()
+}
+
 fn starts_with_number(text: &str) -> bool {
     let text = text.trim_prefix('v');
     text.starts_with(|char: char| char.is_ascii_digit())
@@ -97,6 +105,21 @@ mod tests {
             ("-1.0", None),
         ] {
             assert_eq!(split_version(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_version_is_the_first_dotted_number() {
+        for (output, expected) in [
+            ("0.38.17+d03254d35\n", Some("0.38.17")),
+            ("v25.1.0\n", Some("25.1.0")),
+            ("geth version 1.13.15-stable-c5ba367e", Some("1.13.15")),
+            ("Geth\nVersion: 1.14.0-unstable\nGo: 1.22.1", Some("1.14.0-unstable")),
+            ("built with go1.22.1\n* Version: v1.44.0/5ac2fae", Some("1.44.0")),
+            ("0.55.1-3-gabcdef0", Some("0.55.1-3-gabcdef0")),
+            ("\n", None),
+        ] {
+            assert_eq!(parse_version(output), expected, "{output}");
         }
     }
 

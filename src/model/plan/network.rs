@@ -467,7 +467,7 @@ pub struct Version {
     /// The user ID that runs the binary in `image`; `None` for 1000.
     #[serde(default)]
     pub user: Option<u32>,
-    /// The version string that nodes of this version report over RPC; `None` if unknown.
+    /// The version string that nodes of this version report over RPC; `None` if only the binary knows it.
     pub reported_version: Option<String>,
     /// The programs of single components, by component name; see [`Component::at_version`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -478,14 +478,17 @@ impl Version {
     /// Returns whether the version string that a node has `reported` is the `expected` one.
     ///
     /// A node with several programs reports a list, such as `execution 1.17.10, beacon 1.4.2`. `expected` may then name
-    /// any of its entries, with or without the label.
+    /// any of its entries, with or without the label. A number also matches with a leading `v` or build metadata.
     #[must_use]
     pub fn matches(reported: &str, expected: &str) -> bool {
         let is_listed = |wanted: &str| {
             let mut entries = reported.split(", ");
             entries.any(|entry| entry == wanted || entry.split_once(' ').is_some_and(|(_, number)| number == wanted))
         };
-        reported == expected || reported.contains(", ") && expected.split(", ").all(is_listed)
+        if reported.contains(", ") {
+            return expected.split(", ").all(is_listed);
+        }
+        reported == expected || super::binary::parse_version(reported) == Some(expected)
     }
 
     /// Returns the version's own binary and image.

@@ -44,6 +44,19 @@ impl Service {
     /// The name of a service's only component.
     pub const COMPONENT: &str = "service";
 
+    /// The name of the service that serves the genesis at the URL in the template variable `genesis_url`.
+    pub const GENESIS_SERVER: &str = "trialnet-genesis";
+    /// The port on which that service listens.
+    pub const GENESIS_PORT: u16 = 8080;
+    /// The path of its file, in its home and in the URL.
+    pub const GENESIS_FILE: &str = "genesis.json";
+
+    /// Returns whether the service is trialnet's own process.
+    #[must_use]
+    pub fn is_builtin(&self) -> bool {
+        self.is_gateway || self.name == Self::GENESIS_SERVER
+    }
+
     /// Returns the name of the gateway through which this service reaches `network`.
     #[must_use]
     pub fn gateway_to(&self, network: &str) -> NodeName {

@@ -84,6 +84,9 @@ pub struct Proposal {
     /// Whether the proposal is expedited: it has a shorter voting period, and needs a larger deposit and majority.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expedited: bool,
+    /// The plan's `info`, from which Cosmovisor reads the URLs of the new binaries.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub info: String,
     /// How long the proposal is open for votes.
     pub voting: Ms,
 }

@@ -21,10 +21,15 @@ const CRASH_DISTANCE: usize = 200;
 const ERROR_DISTANCE: usize = 30;
 /// How many consecutive indented lines are kept: enough for a nested message, but not for a stack trace.
 const INDENTED_LINES: usize = 4;
-/// The length in bytes at which a log line is truncated.
+/// The length in bytes above which a log line loses its middle. A wrapped error states its cause at its end.
 const LINE_BYTES: usize = 2048;
-/// The maximum length of a log line that is quoted as a cause, in characters.
-const MESSAGE_CHARS: usize = 400;
+/// How many characters at the start and at the end of a long message are quoted as a cause.
+const MESSAGE_START: usize = 200;
+const MESSAGE_END: usize = 400;
+/// The most lines that the message of a Go panic may have.
+const PANIC_LINES: usize = 1000;
+const GO_PANIC: &[u8] = b"panic: ";
+const ELLIPSIS: &str = " … ";
 /// How many bytes at the end of a log file are searched for the cause of a crash. The next larger size is tried only if
 /// the smaller one held too few lines other than stack frames.
 const SUFFIX_BYTES: [u64; 3] = [128 << 10, 4 << 20, 64 << 20];
@@ -121,6 +126,8 @@ pub struct ExitLog {
     partial: Vec<u8>,
     /// How many more consecutive indented lines may be added to `messages` before the rest is skipped as a stack trace.
     indented_left: usize,
+    /// The message of a Go panic on one line, and its number of lines, until its stack trace begins.
+    panic: Option<(Vec<u8>, usize)>,
     /// A cause of the exit that is known without the output.
     external_cause: Option<String>,
 }
@@ -164,15 +171,37 @@ impl ExitLog {
             let chunk = output;
             // Reading from a slice cannot fail.
             let chunk = &chunk[..output.skip_until(b'\n').unwrap_or_default()];
-            let remaining = LINE_BYTES - self.partial.len();
-            self.partial.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
+            append_bounded(&mut self.partial, chunk);
             if chunk.last() == Some(&b'\n') {
                 self.end_line();
             }
         }
     }
 
+    /// Joins the lines of a Go panic, which end at its stack trace.
+    fn follow_panic(&mut self) {
+        let line = self.partial.trim_ascii();
+        if self.partial.starts_with(GO_PANIC) {
+            self.panic = Some((line.to_vec(), 1));
+        } else if line.starts_with(b"goroutine ") {
+            if let Some((message, 2..=PANIC_LINES)) = self.panic.take() {
+                if let Some(first) = self.messages.iter().rposition(|line| line.starts_with(GO_PANIC)) {
+                    self.messages.truncate(first);
+                }
+                push_bounded(&mut self.messages, CRASH_DISTANCE, &message);
+            }
+        } else if let Some((message, lines @ ..=PANIC_LINES)) = &mut self.panic
+            && !line.is_empty()
+            && !line.starts_with(b"[signal ")
+            && !line.starts_with(GO_PANIC)
+        {
+            append_bounded(message, &[b" ", line].concat());
+            *lines += 1;
+        }
+    }
+
     fn end_line(&mut self) {
+        self.follow_panic();
         let line = self.partial.trim_ascii_end();
         match line.first() {
             None => {}
@@ -290,7 +319,28 @@ fn cause_at(lines: &[String]) -> Option<(Kind, String)> {
         (Line | LineAndNext, _) => line.clone(),
         (NextUnindented, _) => rest.iter().find(|line| !line.starts_with([' ', '\t']))?.clone(),
     };
-    Some((kind, text.chars().take(MESSAGE_CHARS).collect()))
+    Some((kind, shorten(text)))
+}
+
+/// Removes the middle of a long message.
+fn shorten(mut text: String) -> String {
+    let start = text.char_indices().nth(MESSAGE_START);
+    let end = text.char_indices().nth_back(MESSAGE_END - 1);
+    if let Some(((start, _), (end, _))) = start.zip(end)
+        && start < end
+    {
+        text.replace_range(start..end, ELLIPSIS);
+    }
+    text
+}
+
+/// Appends `bytes` to `line`, and removes the middle of a line that exceeds [`LINE_BYTES`].
+fn append_bounded(line: &mut Vec<u8>, bytes: &[u8]) {
+    line.extend_from_slice(bytes);
+    if line.len() > LINE_BYTES {
+        let kept = (LINE_BYTES - ELLIPSIS.len()) / 2;
+        line.splice(kept..line.len() - kept, ELLIPSIS.bytes());
+    }
 }
 
 /// Returns whether an unindented line is part of a Go stack trace. Other runtimes indent their stack frames.
@@ -450,7 +500,25 @@ mod tests {
             cause("\x1b[31mError:\x1b[0m \n   0: no genesis\n").unwrap(),
             "Error: 0: no genesis"
         );
-        let long = cause(&format!("panic: {}", "é".repeat(100_000))).unwrap();
-        assert_eq!(long.chars().count(), MESSAGE_CHARS);
+        let long = cause(&format!("panic: {}: the reason", "é".repeat(100_000))).unwrap();
+        assert_eq!(long.chars().count(), MESSAGE_START + 3 + MESSAGE_END);
+        assert!(
+            long.starts_with("panic: é") && long.ends_with("é: the reason"),
+            "{long}"
+        );
+    }
+
+    #[test]
+    fn quotes_the_end_of_a_panic_of_many_lines() {
+        // Go indents the further lines since 1.23.
+        for indent in ["\t", ""] {
+            let fields = format!("{indent}  \"field\": \"value\",\n").repeat(300);
+            let output = format!(
+                "panic: cannot execute '{{\n{fields}{indent}}}': commission too low\n\ngoroutine 1 [running]:\nmain.main()\n"
+            );
+            let found = cause(&output).unwrap();
+            assert!(found.starts_with("panic: cannot execute '{ \"field\""), "{found}");
+            assert!(found.ends_with("}': commission too low"), "{found}");
+        }
     }
 }

@@ -170,8 +170,8 @@ tables! {
 
     /// The binary or image that a named version of the node software runs.
     Version "a version" {
-        /// The version string that nodes of this version report over RPC. Default: that of the built-in version with
-        /// the same name or binary.
+        /// The version string that nodes of this version report over RPC. Default: on CometBFT, the Cosmos SDK and
+        /// Clique, the version that the binary states; otherwise that of the built-in version with the same name.
         reported_version: String,
         /// The binary or image of single components, by component name. The other components run the program of the
         /// network's version.

@@ -222,6 +222,9 @@ tables! {
         /// Whether to propose `plan` as an expedited proposal, which has a shorter voting period and needs a larger
         /// majority. Requires Cosmos SDK 0.50 or later. Default: false.
         expedited: bool,
+        /// The `info` of `plan`: a text, or a table that is sent as JSON. Cosmovisor downloads the binaries that it
+        /// names. Default: none.
+        info: serde_json::Value,
         /// Number of nodes per batch. Required with `strategy = "batch"`. With "canary", it applies to the batches
         /// after the first node and defaults to 1.
         batch: u64,
@@ -236,7 +239,7 @@ tables! {
         /// (`gate`). Default: "stop".
         on_failure: OnFailure,
         /// The version string that the nodes must report afterwards. Default: the target version's
-        /// `reported_version`.
+        /// `reported_version`, or else the version that its binary states.
         expect_version: String,
     }
 

@@ -208,3 +208,24 @@ fn a_step_whose_condition_has_failed_has_no_effect_on_later_ones() {
     script.mark_failed(0, false);
     send(&mut script, KILL).unwrap();
 }
+
+#[test]
+fn old_observations_count_as_their_time() {
+    let mut script = start_session(&load("devnode", WAIT), &[]);
+    send(
+        &mut script,
+        "stop = { nodes = ['validator-0', 'validator-1'], for = '1m' }",
+    )
+    .unwrap();
+    let at = |seconds| Position {
+        elapsed: Ms::secs(seconds),
+        ..Position::default()
+    };
+    for second in 0..100 {
+        send_at(&mut script, "wait = '1s'", at(second)).unwrap();
+    }
+    assert_eq!(script.earlier_tables(&at(100)).len(), 2 + KEPT_OBSERVATIONS);
+    // This would contradict the fault if less than a minute had passed.
+    send_at(&mut script, "expect.progress = { blocks = 1, within = '5s' }", at(100)).unwrap();
+    assert_eq!(load_replay(&script).steps.len(), 102);
+}

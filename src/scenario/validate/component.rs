@@ -259,7 +259,20 @@ fn validate_download(keys: &raw::Executable, out: &mut Reporter<'_>) -> Option<D
         let help = "write `https://HOST/PATH`; for a file on this host, use `binary` without `url`";
         out.report(code::DOWNLOAD, &url.at, message, "invalid URL", help);
     }
-    if !keys.present.has("sha256") {
+    let (plain_url, in_url) = split_checksum(url);
+    if let Some((sha256, in_url)) = keys.sha256.as_ref().zip(in_url)
+        && !sha256.eq_ignore_ascii_case(in_url)
+    {
+        let message = "`sha256` differs from the checksum in `url`";
+        out.report(
+            code::DOWNLOAD,
+            &sha256.at,
+            message,
+            "another checksum",
+            "remove `sha256`, or correct one of them",
+        );
+    }
+    if !keys.present.has("sha256") && in_url.is_none() {
         out.report(
             code::DOWNLOAD,
             &url.key,
@@ -284,10 +297,28 @@ fn validate_download(keys: &raw::Executable, out: &mut Reporter<'_>) -> Option<D
         out.report(code::DOWNLOAD, &binary.at, message, "invalid path", help);
     }
     Some(Download {
-        url: url.value.clone(),
-        sha256: keys.sha256.value().unwrap_or_default().to_ascii_lowercase(),
+        url: plain_url,
+        sha256: (keys.sha256.value().or(in_url.map(str::to_owned)))
+            .unwrap_or_default()
+            .to_ascii_lowercase(),
         file: keys.binary.value(),
     })
+}
+
+/// Splits a URL as Cosmovisor does: into the URL without its parameter `checksum`, which is not meant for the server,
+/// and the hex digits of that checksum if it is a SHA-256.
+fn split_checksum(url: &str) -> (String, Option<&str>) {
+    let Some((location, query)) = url.split_once('?') else {
+        return (url.to_owned(), None);
+    };
+    let (checksums, others): (Vec<_>, Vec<_>) = query.split('&').partition(|pair| pair.starts_with("checksum="));
+    let digits = checksums.first().map(|pair| {
+        let value = pair.trim_prefix("checksum=").trim_prefix("sha256");
+        value.trim_prefix(':').trim_prefix("%3A").trim_prefix("%3a")
+    });
+    let digits = digits.filter(|digits| hex::decode_to_slice(digits, &mut [0; 32]).is_ok());
+    let separator = if others.is_empty() { "" } else { "?" };
+    (format!("{location}{separator}{}", others.join("&")), digits)
 }
 
 /// Reports an executable that the backend cannot run. `subject` names its owner, such as ``component `node` ``.

@@ -93,6 +93,7 @@ pub(super) fn validate_network(
     }
     prepare_fault_nodes(&mut net, raw, out);
     connect_services(&mut net, service_tables(raw), out);
+    self::deploy::add_genesis_server(&mut net.plan);
     net.can_analyze = chain.is_some_and(|chain| chain.is_valid) && out.error_count() == known_errors;
     if let Some(network) = &raw.network {
         apply_process_overrides(&mut net, network, versions, out);
@@ -269,9 +270,17 @@ fn validate_app(net: &CheckedNetwork, app: &At<raw::App>, out: &mut Reporter<'_>
     // A key with a parse error must not also be reported as missing.
     if !out.has_parse_errors() {
         require_executable(code::APP, &executable, "the application", &app.key, out);
-        if !(app.args.iter()).any(|args| mentions_socket(out.text(&args.at))) {
+        let address = net
+            .plan
+            .network
+            .config
+            .get("proxy_app")
+            .and_then(serde_json::Value::as_str);
+        let uses_tcp = address.is_some_and(|address| address.starts_with("tcp://"));
+        if !uses_tcp && !(app.args.iter()).any(|args| mentions_socket(out.text(&args.at))) {
             let message = "the application's `args` do not include its socket path";
-            let help = "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`";
+            let help = "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`; for TCP, \
+                        set `config.proxy_app = \"tcp://{{ node.ip }}:26658\"`";
             out.report(code::APP, &app.key, message, "in this application", help);
         }
     }

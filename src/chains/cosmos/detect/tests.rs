@@ -1,13 +1,15 @@
+use trialnet_chain::Configuration as _;
 use trialnet_samples as sample;
 
 use super::*;
+use crate::cosmos::CosmosSdk;
 use crate::cosmos::config::BOND_DENOM;
 
 /// Returns the output of the setup job for a binary with the prefix `wasm` and the token `uwasm`.
 fn job(feemarket: bool) -> JobOutput {
     let mut state = json!({
         "auth": {}, "bank": {}, "genutil": {},
-        "staking": { "params": { "bond_denom": "uwasm" } },
+        "staking": { "params": { "bond_denom": "uwasm", "min_commission_rate": "0.0" } },
         "mint": { "params": { "mint_denom": "uwasm" } },
         "gov": { "voting_params": null, "params": { "voting_period": "172800s", "min_deposit": [] } },
         "wasm": { "params": { "admin": "" }, "limits": null },
@@ -45,16 +47,12 @@ fn detects_the_keys_that_the_scenario_omits() {
     let detected = detect(&plan_with(&[]), &job(false)).unwrap();
     let expected = json!({
         "bech32_prefix": "wasm", "denom": "uwasm", "gov_version": "v1", "gas_price": "0uwasm", "fee_market": false,
+        "operator_prefix": "wasmvaloper", "consensus_prefix": "wasmvalcons", "commission_rate": "0.100000000000000000",
     });
     assert_eq!(json!(detected), expected);
 
-    let own = KEYS.into_iter().zip(
-        ["own", "uown", "v1beta1", "3uown"]
-            .map(Value::from)
-            .into_iter()
-            .chain([false.into()]),
-    );
-    let plan = plan_with(&own.into_iter().collect::<Vec<_>>());
+    let keys = crate::cosmos::INFO.detected_keys.iter();
+    let plan = plan_with(&keys.map(|key| (*key, json!("own"))).collect::<Vec<_>>());
     assert_eq!(detect(&plan, &job(true)).unwrap(), plan.network.config);
 }
 
@@ -105,8 +103,6 @@ fn the_genesis_uses_the_detected_values_everywhere() {
 #[test]
 fn reports_keys_without_an_effect() {
     for (key, guess) in [
-        ("app.prunning", "app.pruning"),
-        ("app.cache", "app.wasm.cache"),
         (
             "genesis.app_state.gouv.params.min_deposit",
             "genesis.app_state.gov.params.min_deposit",
@@ -124,8 +120,66 @@ fn reports_keys_without_an_effect() {
         assert!(error.reason.contains(key), "{error}");
         assert!(error.reason.ends_with(&format!("did you mean `{guess}`?")), "{error}");
     }
-    for key in ["app.wasm.simulation_gas_limit", "genesis.app_state.wasm.limits.size"] {
-        detect(&plan_with(&[(key, json!("1"))]), &job(false)).unwrap();
+    detect(
+        &plan_with(&[("genesis.app_state.wasm.limits.size", json!("1"))]),
+        &job(false),
+    )
+    .unwrap();
+
+    let check = |key| CosmosSdk.check_with_binary(key, &json!("1"), &job(false));
+    for (key, guess) in [("app.prunning", "app.pruning"), ("app.cache", "app.wasm.cache")] {
+        assert_eq!(check(key).unwrap_err().help, Some(format!("did you mean `{guess}`?")));
+    }
+    assert_eq!(check("app.wasm.simulation_gas_limit"), Ok(()));
+}
+
+#[test]
+fn validators_have_the_binarys_prefix_and_the_least_commission_of_the_genesis() {
+    let prefixes = [
+        "cro",
+        "cropub",
+        "crocncl",
+        "crocnclpub",
+        "crocnclcons",
+        "crocnclconspub",
+    ];
+    let encode = |prefix| bech32::encode::<bech32::Bech32>(bech32::Hrp::parse_unchecked(prefix), &[0; 20]).unwrap();
+    let output = JobOutput {
+        stdout: json!({ "formats": prefixes.map(encode) }).to_string().into(),
+        stderr: Vec::new(),
+        ..job(false)
+    };
+    let mut plan = plan_with(&[("genesis.app_state.staking.params.min_commission_rate", json!("0.25"))]);
+    let detected = detect(&plan, &output).unwrap();
+    assert_eq!(detected[CONSENSUS_PREFIX], "crocnclcons");
+    plan.network.config.extend(detected);
+    let document = genesis::document(&plan, &output).unwrap();
+    let message = &document["app_state"]["genutil"]["gen_txs"][0]["body"]["messages"][0];
+    assert!(message["validator_address"].as_str().unwrap().starts_with("crocncl1"));
+    assert_eq!(message["commission"]["rate"], "0.250000000000000000");
+    assert_eq!(message["commission"]["max_rate"], "0.250000000000000000");
+}
+
+#[test]
+fn the_gas_price_satisfies_the_nodes_own_files_and_flags() {
+    for (file, args) in [
+        ("minimum-gas-prices = '0.5uwasm'", ""),
+        (
+            "minimum-gas-prices = \"0.5uwasm\"\n[grpc]\nport = {{ node.ports.grpc }}",
+            "",
+        ),
+        ("", "--minimum-gas-prices=0.5uwasm"),
+        ("", "--trace --minimum-gas-prices 0.5uwasm"),
+    ] {
+        let mut plan = plan_with(&[]);
+        let settings = &mut plan.network.overrides.network;
+        settings.files.insert(APP_FILE.to_owned(), file.into());
+        settings.args = trialnet_model::plan::command::CommandLine::Text(args.to_owned());
+        assert_eq!(
+            detect(&plan, &job(false)).unwrap()[GAS_PRICE],
+            "0.5uwasm",
+            "{file}{args}"
+        );
     }
 }
 
@@ -139,9 +193,4 @@ fn rejects_a_consensus_parameter_of_another_version() {
     set("consensus_params.abci").unwrap();
     let error = set("consensus.params.feature").unwrap_err().to_string();
     assert!(error.contains("no effect"), "{error}");
-}
-
-#[test]
-fn the_definition_file_lists_the_detected_keys() {
-    assert_eq!(crate::cosmos::INFO.detected_keys, KEYS);
 }

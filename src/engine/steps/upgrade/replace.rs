@@ -1,5 +1,6 @@
 //! Restarts the nodes of one batch with their new specs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use trialnet_judge::Judge;
@@ -30,6 +31,9 @@ pub(super) async fn restart_batch(
     halt: Option<ExpectedHalt>,
 ) -> Result<(), BatchError> {
     let engine = &network.engine;
+    // A node may exit at the halt.
+    let old_executables = join_all(nodes.iter().map(|node| read_executables(&network, node))).await;
+    let all = nodes.clone();
     let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
     // Until the nodes halt, the chain is judged as usual.
     let mut missed = wait_for_halt(&network, halt, &names).await;
@@ -65,8 +69,32 @@ pub(super) async fn restart_batch(
             missed = wait_for_halt(&network, halt, &left_behind) => missed,
         };
     }
+    let replaced = all.iter().zip(&old_executables);
+    let unchanged = join_all(replaced.map(|(node, old)| check_executables(&network, node, old))).await;
+    require_none(unchanged.into_iter().flatten())?;
     engine.record_evidence(&fault.id, FaultState::RevertVerified, &names, evidence);
     Ok(())
+}
+
+/// Returns the checksums of the programs that a node runs, if its upgrade compares them. Empty if they are unknown.
+async fn read_executables(network: &Network, node: &NodeUpgrade) -> BTreeSet<String> {
+    if !node.compares_executables {
+        return BTreeSet::new();
+    }
+    network.ops.nodes.executables(&node.node).await.unwrap_or_default()
+}
+
+/// Fails if a node still runs its `old` programs.
+async fn check_executables(network: &Network, node: &NodeUpgrade, old: &BTreeSet<String>) -> Option<FailedCheck> {
+    if old.is_empty() || read_executables(network, node).await != *old {
+        return None;
+    }
+    let expected = format!("runs the binary of version {}", node.to);
+    let observed = format!(
+        "the node's executable has the same checksum as at version {}",
+        node.from
+    );
+    Some(node.failure(FindingCode::UpgradeVersion, expected, observed))
 }
 
 async fn wait_for_halt(network: &Network, halt: Option<ExpectedHalt>, nodes: &[NodeName]) -> MissedHalts {
@@ -155,7 +183,10 @@ async fn verify_upgraded(
             ..node.failure(code, expected, failure.to_string())
         }
     })?;
+    // An application need not pass its binary's version on to the RPC.
+    let is_silent = reported_version.is_empty() && !node.is_declared;
     if let Some(version) = &node.expected_version
+        && !is_silent
         && !trialnet_model::Version::matches(&reported_version, version)
     {
         let expected = format!("reports {version}, as expected of version {}", node.to);

@@ -5,8 +5,11 @@ use trialnet_chain::definition::RenderedGroup;
 use trialnet_chain::variables::placeholder_addresses;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::definition::{Component, Port};
 use trialnet_model::kubernetes::objects::{Change, ComponentImage, DeployedGroup, GroupState};
-use trialnet_model::{Keys, LinkFaults, Start};
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::service::{Service, ServiceStart};
+use trialnet_model::{Keys, LinkFaults, Plan, Start};
 use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::kubernetes::check_label_selector;
@@ -89,6 +92,41 @@ fn deploy_group(
         selector: selector.value.clone(),
         changes,
     })
+}
+
+/// Adds the service that serves the genesis, if the objects of a deployed group use its URL.
+pub(super) fn add_genesis_server(plan: &mut Plan) {
+    const VARIABLE: &str = "genesis_url";
+    let mut changes = plan.kubernetes.deployed.iter().flat_map(|group| &group.changes);
+    let is_used = changes.any(|change| match change {
+        Change::Apply(texts) => texts
+            .iter()
+            .any(|text| text.read().is_ok_and(|text| text.contains(VARIABLE))),
+        Change::Release { values, .. } | Change::Patch { fields: values, .. } => values.to_string().contains(VARIABLE),
+    });
+    if !is_used {
+        return;
+    }
+    let port = Port {
+        number: Service::GENESIS_PORT,
+        ..Port::default()
+    };
+    plan.services.push(Service {
+        name: Service::GENESIS_SERVER.to_owned(),
+        component: Component {
+            name: Service::COMPONENT.to_owned(),
+            version: "genesis".to_owned(),
+            args: CommandLine::Text(format!(
+                "serve-file {} {}",
+                Service::GENESIS_PORT,
+                Service::GENESIS_FILE
+            )),
+            ports: [("http".to_owned(), port)].into(),
+            ..Component::default()
+        },
+        start: ServiceStart::WithNodes,
+        ..Service::default()
+    });
 }
 
 /// Returns the reference that Helm gets for a chart. Checks that a local chart exists.

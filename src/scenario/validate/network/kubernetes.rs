@@ -68,6 +68,24 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
     if let Some(method) = &table.link_faults {
         kubernetes.link_faults = validate_link_faults(method, raw.network.as_deref(), out).unwrap_or_default();
     }
+    if let Some(key) = table.dial_by_name.as_ref().filter(|key| key.value)
+        && out
+            .require_of_backend(need::CLUSTER, "`dial_by_name`", &key.key)
+            .is_some()
+    {
+        if table.link_faults.value() == Some(LinkFaults::Proxies) {
+            let message = "nodes that dial by name bypass the link proxies";
+            out.report(
+                code::KUBERNETES,
+                &key.key,
+                message,
+                "needs packet rules",
+                "remove `link_faults`",
+            );
+        }
+        kubernetes.dial_by_name = true;
+        kubernetes.link_faults = LinkFaults::Packets;
+    }
     kubernetes
 }
 

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::template_text::TemplateText;
+use trialnet_model::kubernetes::yaml;
 use trialnet_template::{PLACEHOLDER, Variables};
 
 use crate::diag::Span;
@@ -46,9 +47,8 @@ pub(super) fn check_manifest(manifest: &At<String>, variables: &Variables, out: 
     if text.lines().any(|line| line.trim() == PLACEHOLDER) {
         return Some(());
     }
-    let options = serde_saphyr::options! { with_snippet: false };
-    match serde_saphyr::from_multiple_with_options::<Value>(&text, options) {
-        Ok(documents) => check_objects(&documents, &manifest.at, out),
+    match yaml::parse_objects(&text) {
+        Ok(objects) => check_objects(&objects, &manifest.at, out),
         Err(error) => {
             let line = error.location().map_or(1, |location| location.line());
             let span = find_line(&template.at, &text, usize::try_from(line).ok()?, out);
@@ -59,14 +59,13 @@ pub(super) fn check_manifest(manifest: &At<String>, variables: &Variables, out: 
     }
 }
 
-fn check_objects(documents: &[Value], span: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    let objects = documents.iter().filter(|document| !document.is_null());
-    for (index, object) in objects.enumerate() {
+fn check_objects(objects: &[Value], span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    for (index, object) in objects.iter().enumerate() {
         for field in REQUIRED_FIELDS {
             let value = field.split('.').fold(object, |value, key| &value[key]);
             if !value.is_string() {
-                let message = format!("document {} of the manifest has no `{field}`", index + 1);
-                let help = "each document must be one object, with `apiVersion`, `kind` and `metadata.name`";
+                let message = format!("object {} of the manifest has no `{field}`", index + 1);
+                let help = "each object needs `apiVersion`, `kind` and `metadata.name`";
                 return out.reject(code::DEPLOY, span, message, "not a Kubernetes object", help);
             }
         }

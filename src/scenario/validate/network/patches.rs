@@ -75,9 +75,7 @@ pub(super) fn add_patch(raw: &raw::ObjectPatch, plan: &mut ScenarioPlan, out: &m
 
 fn parse_fields(patch: &At<raw::PatchFields>, out: &mut Reporter<'_>) -> Option<Value> {
     let parsed = match &patch.written {
-        Value::String(text) => {
-            serde_saphyr::from_str_with_options(text, serde_saphyr::options! { with_snippet: false })
-        }
+        Value::String(text) => trialnet_model::kubernetes::yaml::parse_document(text),
         table => Ok(table.clone()),
     };
     let message = match parsed {

@@ -70,7 +70,14 @@ pub(super) fn connect_services(net: &mut CheckedNetwork, services: &Services, ou
         // `all` is a selector, `job` begins the names of the jobs' logs, and the others are pods.
         if is_relay
             || !namesakes.is_empty()
-            || ["all", "job", "trialnet-observer", "trialnet-monitor"].contains(&name.as_str())
+            || [
+                "all",
+                "job",
+                "trialnet-observer",
+                "trialnet-monitor",
+                Service::GENESIS_SERVER,
+            ]
+            .contains(&name.as_str())
         {
             let message = format!("the name `{name}` is already in use");
             let help = "rename the service";

@@ -36,7 +36,6 @@ pub(super) fn validate_versions(
             Some(of_definition) if net.plan.network.adapter_definition.is_some() => of_definition.clone(),
             _ => net.chain.and_then(|chain| chain.version(name)).unwrap_or_default(),
         };
-        let of_binary = own.binary.as_deref().and_then(|binary| find_by_binary(net, binary));
         // A key with a parse error must not also be reported as missing.
         let unread = |key: &str| version.present.has(key).then(String::new);
         let text = |key: &str, own: Option<String>, known: Option<String>| own.or(known).or_else(|| unread(key));
@@ -57,19 +56,12 @@ pub(super) fn validate_versions(
             reported_version: text(
                 "reported_version",
                 version.reported_version.value(),
-                known.reported_version.or_else(|| of_binary?.reported_version),
+                known.reported_version,
             ),
         };
         declared.push((name.value.clone(), version));
     }
     declared
-}
-
-/// Returns the chain's built-in version whose binary has this name, such as `cometbft-0.38.26`.
-fn find_by_binary(net: &CheckedNetwork, binary: &str) -> Option<Version> {
-    let (_, number) = trialnet_model::plan::binary::split_version(binary)?;
-    let known = net.chain?.version(number)?;
-    (known.binary.as_deref() == Some(binary)).then_some(known)
 }
 
 pub(super) fn add_default_version(net: &mut CheckedNetwork) {

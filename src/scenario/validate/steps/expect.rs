@@ -159,7 +159,7 @@ fn validate_condition(
         }
         "balances" => {
             let raw = expect.balances.as_ref()?;
-            let supported = require_balances(ctx.net, timeline, &raw.key, out);
+            let supported = require_balances(ctx.net, &raw.key, out);
             expect_within(ctx, timeline, supported.map(|()| Condition::Balances), &raw.within, out)
         }
         "evidence" => {
@@ -332,7 +332,7 @@ fn expect_log(
 }
 
 /// Checks that every node can report account balances.
-fn require_balances(net: &CheckedNetwork, timeline: &Timeline, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+fn require_balances(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     let help = "remove this expectation; use `expect.tx` to check individual transactions";
     require_of_network(net, need::ACCOUNTS, "`expect.balances`", span, out)?;
     let Some(queries) = net.chain?.capabilities().balances else {
@@ -343,18 +343,7 @@ fn require_balances(net: &CheckedNetwork, timeline: &Timeline, span: &Span, out:
         let message = "this chain cannot list the recipients of the scenario's own accounts, so the sum is unknown";
         return out.reject_on_chain(span, message, help);
     }
-    // A version without `reported_version` is assumed to be recent enough.
-    let reported_version = |version: &String| net.plan.versions.get(version)?.reported_version.clone();
-    let mut reported = timeline
-        .versions
-        .iter()
-        .map(|version| reported_version(version).unwrap_or_default());
-    let Some(version) = reported.find(|version| !queries.reports_balances(version)) else {
-        return Some(());
-    };
-    let message = format!("version {version} does not report account balances");
-    let help = "use a later version, or upgrade the nodes before this step";
-    out.reject(code::UNSUPPORTED, span, message, "not available over RPC", help)
+    Some(())
 }
 
 fn non_empty_text(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {

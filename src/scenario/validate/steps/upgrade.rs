@@ -499,6 +499,11 @@ fn validate_proposal(
         height: out.number_in_range(&height.with(height.number), "height", 2, u64::MAX / 2)?,
         relative: height.relative,
         expedited,
+        info: match upgrade.info.value().unwrap_or_default() {
+            serde_json::Value::Null => String::new(),
+            serde_json::Value::String(text) => text,
+            table => table.to_string(),
+        },
         voting,
     })
 }
@@ -646,7 +651,8 @@ fn batch_size(
     }
 }
 
-/// Returns the version string that upgraded nodes must report, which is needed to verify the upgrade.
+/// Returns the version string that upgraded nodes must report, which is needed to verify the upgrade. It is empty if the
+/// binary will be asked for it.
 pub(super) fn expected_version(
     ctx: &StepContext<'_>,
     to: &At<String>,
@@ -660,6 +666,9 @@ pub(super) fn expected_version(
     let version = ctx.plan.versions.get(&to.value)?;
     if let Some(reported_version) = &version.reported_version {
         return Some(reported_version.clone());
+    }
+    if ctx.net.chain?.info().version_command.is_some() {
+        return Some(String::new());
     }
     if ctx.has_parse_error {
         return None;
