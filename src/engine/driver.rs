@@ -372,11 +372,8 @@ impl RunDriver {
         let listeners = Listeners::bind(&self.plan.network.published).await?;
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         deployer.prepare_environment().await?;
-        let prepared = timeout(
-            limit.duration(),
-            Box::pin(prepare(&self.plan, self.chain, deployer, engine)),
-        )
-        .await;
+        let preparation = Box::pin(prepare(&self.plan, self.chain, deployer, engine));
+        let prepared = timeout(limit.duration(), preparation).await;
         let mut prepared = prepared.map_err(|_| late_in_backend("preparation did not finish"))??;
 
         let scratch = prepared

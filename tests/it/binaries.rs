@@ -175,6 +175,7 @@ fn a_network_without_a_version_runs_the_installed_one() {
     host.install("geth", "1.17.10-stable");
     host.write("ethereum-clique", "");
     host.expect("doctor", 96, "/bin/geth reports version 1.17.10");
+    host.expect("doctor", 96, "go install -ldflags=-checklinkname=0");
 }
 
 #[test]
@@ -225,22 +226,14 @@ fn a_download_uses_the_proxy() {
 #[test]
 fn a_failed_download_is_an_infrastructure_error_and_is_not_cached() {
     let (host, server, page) = (Host::new(), Server::start(), &b"<html>"[..]);
-    for (expected, status, missing, body, code, message) in [
-        (
-            PROGRAM,
-            "404 Not Found",
-            0,
-            page,
-            "download",
-            "responded with 404 Not Found",
-        ),
-        (PROGRAM, "200 OK", 1, PROGRAM, "download", "the transfer ended early"),
-        (PROGRAM, "200 OK", 0, page, "checksum", "its SHA-256 checksum is"),
-        (page, "200 OK", 0, page, "download", "it is not a binary"),
+    for (expected, status, code, message) in [
+        (PROGRAM, "404 Not Found", "download", "responded with 404 Not Found"),
+        (PROGRAM, "200 OK", "checksum", "its SHA-256 checksum is"),
+        (page, "200 OK", "download", "it is not a binary"),
     ] {
         host.write_download(&format!("{}/file", server.url), expected);
         let run = host.spawn("run --dir run");
-        server.respond("/file", status, body.len() + missing, body);
+        server.respond("/file", status, page.len(), page);
         host.expect_of(run, 96, message);
         let report: serde_json::Value =
             serde_json::from_slice(&std::fs::read(host.path("run/verdict.json")).unwrap()).unwrap();
@@ -248,6 +241,32 @@ fn a_failed_download_is_an_infrastructure_error_and_is_not_cached() {
         assert_eq!(host.count_cached(), 0);
         std::fs::remove_dir_all(host.path("run")).unwrap();
     }
+}
+
+#[test]
+fn a_download_is_retried_after_a_transient_failure() {
+    let (host, server) = (Host::new(), Server::start());
+    let checksum = hex::encode(Sha256::digest(PROGRAM));
+    let url = format!("{}/noded?checksum=sha256:{checksum}&arch=any", server.url);
+    host.write("cometbft", &format!("[versions.'0.38.17']\nurl = '{url}'"));
+    let command = host.spawn("doctor");
+    server.respond("/noded?arch=any", "503 Service Unavailable\r\nRetry-After: 0", 0, b"");
+    server.respond("/noded?arch=any", "200 OK", PROGRAM.len(), &PROGRAM[..4]);
+    server.respond("/noded?arch=any", "200 OK", PROGRAM.len(), PROGRAM);
+    host.expect_of(command, 0, "/noded all");
+
+    host.write(
+        "cometbft",
+        &format!("[versions.'0.38.17']\nurl = '{url}'\nsha256 = '{}'", "0".repeat(64)),
+    );
+    host.expect("validate", 94, "`sha256` differs from the checksum in `url`");
+
+    host.write_download(&format!("{}/other", server.url), b"other");
+    let command = host.spawn("doctor");
+    for _ in 0..5 {
+        server.respond("/other", "429 Too Many Requests\r\nRetry-After: 0", 0, b"");
+    }
+    host.expect_of(command, 96, "responded with 429");
 }
 
 #[test]

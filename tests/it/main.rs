@@ -29,6 +29,7 @@ mod live;
 mod local;
 mod multiple_files;
 mod output;
+mod programs;
 mod regions;
 mod scenario;
 mod secrets;

@@ -680,3 +680,8 @@ fn patches_reach_the_selected_pods_and_keep_declared_resources() {
         assert_eq!(container["resources"]["limits"]["memory"], limit);
     }
 }
+
+#[test]
+fn a_port_name_has_no_consecutive_dashes() {
+    assert_eq!(["a--b", "a_-b", "p2p"].map(port_name), ["a-b", "a-b", "p2p"]);
+}

@@ -263,9 +263,9 @@ finding_codes! {
          state is large.";
     UpgradeVersion = "upgrade/version", Nothing,
         "an upgraded node reports an unexpected version",
-        "The version reported over RPC does not match the version's `reported_version` value or `expect_version`. \
-         Either the wrong binary is running, or the binary carries the number of another release. The node must \
-         report the new version until its next upgrade.";
+        "The version reported over RPC is not the expected one: `expect_version`, the version's `reported_version`, or \
+         else the version that the new binary states. If both binaries state the same version, the checksums of the \
+         node's programs must change. The node must report the new version until its next upgrade.";
     UpgradeGenesis = "upgrade/genesis", Nothing,
         "an upgraded node does not use its new genesis",
         "The upgrade changed the genesis, for example a hard fork's height, but over RPC the node reports a different \
@@ -364,7 +364,7 @@ finding_codes! {
     ExpectVersion = "expect/version", Network,
         "a node runs an unexpected version",
         "The version that the node reports over RPC is compared with the version name in `expect.version`, and with \
-         that version's `reported_version` value in `[versions]`.";
+         that version's `reported_version`, or else the version that its binary states.";
     ExpectValidators = "expect/validators", Network,
         "the validator set is not as expected",
         "The validator set that each node reports is checked. A change takes effect a few blocks after its \

@@ -54,8 +54,7 @@ codes! {
          node in the group. At least one validator must have voting power, or no quorum is possible.";
     UNKNOWN_VERSION = "scenario/unknown-version", "a version is not defined by the chain adapter or the file",
         "A version must be built into the chain adapter or defined in a `[versions.\"NAME\"]` table: `binary` (a \
-         path, or a name on PATH) for the local backend, `image` for container backends, and `reported_version` for \
-         the version string that the node reports.";
+         path, or a name on PATH) for the local backend, and `image` for container backends.";
     DOWNLOAD = "scenario/download", "a download is incomplete or invalid",
         "`url` must start with `https://` or `http://`, and requires `sha256`: the 64 hex digits that `sha256sum FILE` \
          prints for the file. `binary` then names a file in the archive, instead of one on this host.";
@@ -241,8 +240,8 @@ codes! {
         "`upgrade = { to = \"0.38.26\", nodes = [\"group:validator\"], strategy = \"rolling\" }` stops nodes and \
          restarts them with another version on their existing data. It proceeds to the next batch once the upgraded \
          nodes have caught up and the chain has produced `gate.blocks` more blocks. The data must be persistent \
-         (`persistence = \"volume\"`), the nodes must be on a different version beforehand, and the version string \
-         that the new version reports over RPC must be known, from its `reported_version` or from `expect_version`. \
+         (`persistence = \"volume\"`), and the nodes must be on a different version beforehand. On a chain whose \
+         binaries trialnet cannot ask for their version, the upgrade needs `reported_version` or `expect_version`. \
          `batch` sets the batch size for \"batch\" and \"canary\", and `max_unavailable` limits it. `config`, `env` \
          and `args` change the nodes' settings, with or without `to`. With \"at-height\", the nodes exit on their own \
          at `height`, if the chain has such a setting. Adding `plan`, for example \"v045-to-v046\", makes it a \

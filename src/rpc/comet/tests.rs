@@ -364,6 +364,14 @@ async fn little_is_kept_of_a_large_response() {
 }
 
 #[tokio::test]
+async fn the_results_of_a_block_may_exceed_the_limit_of_a_response() {
+    let events = "<".repeat(MAX_BODY + 1000);
+    let response = format!(r#"{{"result":{{"height":"7","events":"{events}","app_hash":"q80="}}}}"#);
+    let rpc = rpc(serve(move |_| body(200, response.clone())).await, HANG_GUARD);
+    assert_eq!(rpc.app_state(7).await, Ok(Some("ABCD".to_owned())));
+}
+
+#[tokio::test]
 async fn signers_are_the_votes_for_the_block_in_the_canonical_commit() {
     let node = async |canonical: bool| {
         let signatures = [(2, "aa"), (1, ""), (3, "BB"), (2, "CC")]

@@ -5,7 +5,7 @@ use trialnet_model::verdict::Verdict;
 
 use super::harness::{RUN_TIMEOUT, Run};
 use super::opt_in::cluster;
-use crate::support::{assert_verdict, require_binary, with_hang_guards};
+use crate::support::{assert_verdict, require_binary, with_hang_guards, without_outcome};
 
 /// Returns the shipped scenario whose Helm chart deploys four validators, up to its first step.
 fn helm_network() -> String {
@@ -98,4 +98,45 @@ expect.progress = { blocks = 1, within = "2m" }
 "#;
     let finding = run_to(Verdict::Infrastructure, &(helm_network() + rest)).await;
     assert!(finding["observed"].as_str().unwrap().contains("Widget"), "{finding}");
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster, helm and chain binaries"]
+async fn a_release_changes_a_field_that_a_step_has_patched() {
+    let steps = r#"
+[[steps]]
+patch = { object = "statefulset/validator", fields.spec.minReadySeconds = 7 }
+[[steps]]
+patch.values.minReadySeconds = 9
+[[steps]]
+expect.resource = { object = "statefulset/validator", pointer = "/spec/minReadySeconds", equals = 9, within = "2m" }
+"#;
+    run_to(Verdict::Passed, &with_hang_guards(&(helm_network() + steps))).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster, helm and chain binaries"]
+async fn the_genesis_is_served_at_its_url() {
+    let rest = r#"manifests = ['''
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: source }
+data: { url: "{{ genesis_url }}" }
+''']
+[[steps]]
+expect.resource = { object = "configmap/source", pointer = "/data/url", equals = "http://trialnet-genesis:8080/genesis.json" }
+[[steps]]
+expect.rpc = { nodes = "trialnet-genesis", port = "http", request = "/genesis.json#/validators/0/name", equals = "validator-0" }
+"#;
+    run_to(Verdict::Passed, &with_hang_guards(&(helm_network() + rest))).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a cluster and chain binaries"]
+async fn a_node_that_dials_by_name_keeps_the_address_of_a_deleted_pod() {
+    require_binary("cometbft-0.38.17");
+    let shipped = include_str!("../../../scenarios/expected-failures/kubernetes-stale-peer-address.toml");
+    let scenario = without_outcome(shipped).replace("kubernetes-stale-peer-address", "NAME");
+    let finding = run_to(Verdict::ExpectationFailed, &scenario).await;
+    assert_eq!(finding["code"], "expect/recovery", "{finding}");
 }
