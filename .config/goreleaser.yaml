@@ -34,7 +34,6 @@ archives:
       - scenarios
       # The examples and the book refer to these.
       - fixtures/*.schema.json
-      - fixtures/lodestar-*
       - fixtures/scenarios
       - CONTRIBUTING.md
       - src/ARCHITECTURE.md

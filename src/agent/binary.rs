@@ -1,5 +1,6 @@
 //! Finds binaries on the host.
 
+pub mod running;
 mod version;
 
 use std::path::{Path, PathBuf};

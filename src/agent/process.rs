@@ -4,7 +4,6 @@ pub(crate) mod assertions;
 #[cfg(target_os = "linux")]
 pub(crate) mod clock;
 pub mod cpu_wait;
-pub mod executables;
 pub mod launch;
 pub(crate) mod log_pipe;
 pub(crate) mod pipelines;

@@ -45,7 +45,7 @@ use trialnet_rpc::prometheus::METRICS;
 use trialnet_rpc::{CometClient, Connection, NodeClient};
 use trialnet_template::{PLACEHOLDER, Variables};
 
-use self::config::PROXY_APP;
+use self::config::{CONFIG_FILE, CONSENSUS_OVERHEAD_MS, METRICS_KEY, PEX, PPROF_KEY, PROXY_APP, SIGNER_KEY};
 use self::consensus_key::{KEY_TYPE, KEY_TYPES};
 use self::operator_files::Overridden;
 use self::ready_made::ReadyMadeFiles;
@@ -89,22 +89,8 @@ fn family_of(plan: &Plan, name: &str) -> Family {
     numbers.find_map(Family::of).unwrap_or(Family::V0_38)
 }
 
-/// The path of the configuration file in a node's home.
-pub(crate) const CONFIG_FILE: &str = "config/config.toml";
-/// The key of `config.toml` that turns peer exchange on or off.
-const PEX: &str = "p2p.pex";
-/// The configuration key that turns on the Prometheus endpoint.
-const METRICS_KEY: &str = "instrumentation.prometheus";
-/// The configuration key that makes a node wait for a remote signer on the port [`SIGNER`].
-const SIGNER_KEY: &str = "priv_validator_laddr";
+/// The port on which a node waits for a remote signer.
 const SIGNER: &str = "signer";
-/// The configuration key that turns off the port `pprof` if it is `false`.
-const PPROF_KEY: &str = "rpc.pprof_laddr";
-/// The configuration keys that make a validator wait for transactions, without a limit or for at most an interval.
-const EMPTY_BLOCKS: &str = "consensus.create_empty_blocks";
-const EMPTY_BLOCKS_INTERVAL: &str = "consensus.create_empty_blocks_interval";
-/// The setup job in which a validator generates its own key.
-const KEY_JOB: &str = "key";
 
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("cometbft/starter.toml")),
@@ -317,10 +303,6 @@ fn generated_key(plan: &Plan, node: &Node, outputs: &JobOutputs) -> Result<Valid
     let reason = format!("`show-validator` printed {:?} instead of an ed25519 key", text.trim());
     public.ok_or_else(|| ChainError::new(subject, reason))
 }
-
-/// The milliseconds that consensus adds to `timeout_commit` per block. Measured with four local validators in
-/// `tests/it/chain.rs`.
-const CONSENSUS_OVERHEAD_MS: u64 = 60;
 
 /// Returns the configuration key and the milliseconds of each consensus timeout.
 ///

@@ -69,10 +69,11 @@ use trialnet_rpc::{BatchFuture, CometClient, Connection, NodeClient, Rpc, RpcErr
 use tx::{Account, Candidate, SignerData, build_tx, restake, send, unjail};
 
 use crate::cometbft;
+use crate::cometbft::config::CONFIG_FILE;
 use crate::cometbft::consensus_key::{KEY_TYPE, KEY_TYPES};
 use crate::cometbft::operator_files::{self, Overridden};
 use crate::cometbft::ready_made::ReadyMadeFiles;
-use crate::cometbft::{CONFIG_FILE, Cometbft, consensus_key};
+use crate::cometbft::{Cometbft, consensus_key};
 
 /// The [`Chain`] implementation that configures and queries Cosmos SDK nodes.
 #[derive(Clone, Copy, Debug)]

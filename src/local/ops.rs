@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
+use trialnet_agent::binary::running::hash_executables;
 use trialnet_agent::data::{corrupt, files, snapshots};
 use trialnet_agent::net::proxy::LinkRateLimit;
-use trialnet_agent::process::executables::hash_executables;
 use trialnet_agent::runner::{self, Task};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::SupervisorRequest;

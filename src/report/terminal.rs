@@ -28,8 +28,10 @@ const HEARTBEAT_INTERVAL: Ms = Ms::secs(10);
 const QUIET_HEARTBEAT_INTERVAL: Ms = Ms::secs(60);
 /// Minimum interval between redraws of the live status.
 const REDRAW: Ms = Ms(100);
-/// The most lines of a heading or a notice.
-const NOTICE_LINES: usize = 3;
+/// The most lines of a heading.
+const HEADING_LINES: usize = 3;
+/// The most lines of a notice, such as the list of an operator's keys that the run overrides.
+const NOTICE_LINES: usize = 10;
 
 /// How much a [`Terminal`] prints about a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -213,7 +215,7 @@ impl NetworkReporter {
     fn print_heading(&mut self, ready: Option<Ms>) {
         if self.steps.is_some() && !std::mem::replace(&mut self.has_heading, true) {
             let text = heading(&self.run.plan, self.run.provider, ready);
-            for line in wrap(&text, self.width, NOTICE_LINES) {
+            for line in wrap(&text, self.width, HEADING_LINES) {
                 self.print(&paint::bold(&line));
             }
         }

@@ -254,8 +254,13 @@ async fn a_single_validator_produces_blocks() {
         let status = net
             .wait_for_status(0, "three blocks", |status| status.height >= 3)
             .await;
-        let known = chain_by_name("cometbft").version(version).unwrap();
-        assert_eq!(Some(status.version), known.reported_version);
+        let stated = std::process::Command::new(format!("cometbft-{version}"))
+            .arg("version")
+            .output();
+        assert_eq!(
+            status.version,
+            String::from_utf8(stated.unwrap().stdout).unwrap().trim()
+        );
         assert_eq!(status.chain, trialnet_chain::chain_id(&net.plan));
         assert_eq!(status.moniker, "validator-0");
         let rpc = net.rpc(0);

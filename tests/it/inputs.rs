@@ -264,11 +264,8 @@ fn manifests_are_parsed() {
                 &MANIFEST.replace("  a: b", "  a: b\n c: d"),
                 ["node.yaml:7 ", "not valid YAML"],
             ),
-            (
-                &format!("{MANIFEST}---\nkind: Pod\n"),
-                ["document 2", "no `apiVersion`"],
-            ),
-            ("just text\n", ["document 1", "no `apiVersion`"]),
+            (&format!("{MANIFEST}---\nkind: Pod\n"), ["object 2", "no `apiVersion`"]),
+            ("just text\n", ["object 1", "no `apiVersion`"]),
             ("\n", ["scenario/deploy", "is empty"]),
         ] {
             project.write("node.yaml", text);

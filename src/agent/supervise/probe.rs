@@ -16,12 +16,12 @@ use trialnet_model::record::process::ExecutionState;
 use trialnet_tasks as tasks;
 
 use super::protocol::{ProcessState, SocketReport};
+use crate::binary::running::hash_executables;
 use crate::data::corrupt;
 use crate::net::link_probe::LinkProbe;
 use crate::net::proxy::SpecLink;
 use crate::net::udp_probe::{ProbeListeners, UdpProbe};
 use crate::net::{link_probe, reachability, socket_owners};
-use crate::process::executables::hash_executables;
 use crate::process::process_table::ProcessId;
 use crate::remove_markers;
 use crate::wire::{Client, Connection, Response, encode};

@@ -17,6 +17,24 @@ pub(crate) const UNCHECKED: &str = "core.";
 pub(super) const PROXY_APP: &str = "proxy_app";
 pub(crate) const INDEXER: &str = "tx_index.indexer";
 pub(super) const LIBP2P: &str = "p2p.libp2p.enabled";
+/// The path of the configuration file in a node's home.
+pub(crate) const CONFIG_FILE: &str = "config/config.toml";
+/// The key of `config.toml` that turns peer exchange on or off.
+pub(super) const PEX: &str = "p2p.pex";
+/// The configuration key that turns on the Prometheus endpoint.
+pub(super) const METRICS_KEY: &str = "instrumentation.prometheus";
+/// The configuration key that makes a node wait for a remote signer on its port `signer`.
+pub(super) const SIGNER_KEY: &str = "priv_validator_laddr";
+/// The configuration key that turns off the port `pprof` if it is `false`.
+pub(super) const PPROF_KEY: &str = "rpc.pprof_laddr";
+/// The configuration keys that make a validator wait for transactions, without a limit or for at most an interval.
+pub(super) const EMPTY_BLOCKS: &str = "consensus.create_empty_blocks";
+pub(super) const EMPTY_BLOCKS_INTERVAL: &str = "consensus.create_empty_blocks_interval";
+/// The setup job in which a validator generates its own key.
+pub(super) const KEY_JOB: &str = "key";
+/// The milliseconds that consensus adds to `timeout_commit` per block. Measured with four local validators in
+/// `tests/it/chain.rs`.
+pub(super) const CONSENSUS_OVERHEAD_MS: u64 = 60;
 
 const SEEDS: &str = "a node is a seed node if a group lists it in `seeds`";
 const PLAIN_HTTP: &str = "trialnet only uses plain HTTP";
@@ -43,7 +61,7 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("priv_validator_key_file", Managed(FILES)),
     ("priv_validator_state_file", Managed(FILES)),
     (
-        super::SIGNER_KEY,
+        SIGNER_KEY,
         True("trialnet assigns the address: the signer dials the node's port `signer`"),
     ),
     ("node_key_file", Managed(FILES)),
@@ -51,7 +69,7 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("rpc.grpc_laddr", Managed(PORT)),
     ("rpc.tls_cert_file", Managed(PLAIN_HTTP)),
     ("rpc.tls_key_file", Managed(PLAIN_HTTP)),
-    (super::PPROF_KEY, Flag),
+    (PPROF_KEY, Flag),
     ("grpc.laddr", Managed(PORT)),
     ("grpc.privileged.laddr", Managed(PORT)),
     ("p2p.laddr", Managed(LISTENS)),
@@ -60,7 +78,7 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("p2p.persistent_peers", Managed(PEERS)),
     ("p2p.addr_book_file", Managed(FILES)),
     ("p2p.addr_book_strict", Managed(PEERS)),
-    (super::PEX, Flag),
+    (PEX, Flag),
     ("p2p.seed_mode", Managed(SEEDS)),
     ("p2p.allow_duplicate_ip", Managed(PEERS)),
     ("consensus.wal_file", Managed(FILES)),
@@ -71,10 +89,10 @@ const KEYS: &[(&str, ValueKind)] = &[
     ("consensus.timeout_precommit", DURATION),
     ("consensus.timeout_precommit_delta", DURATION),
     ("consensus.timeout_commit", DURATION),
-    (super::EMPTY_BLOCKS, Flag),
-    (super::EMPTY_BLOCKS_INTERVAL, DURATION),
+    (EMPTY_BLOCKS, Flag),
+    (EMPTY_BLOCKS_INTERVAL, DURATION),
     (INDEXER, OneOf(&["kv", "null"])),
-    (super::METRICS_KEY, Flag),
+    (METRICS_KEY, Flag),
     ("instrumentation.prometheus_listen_addr", Managed(LISTENS)),
 ];
 
@@ -90,7 +108,7 @@ pub(crate) fn check(key: &str, value: &Value) -> Result<toml::Value, ConfigProbl
             let problem = ConfigProblem::of_key(format!("`{UNCHECKED}` is only for keys that `init` does not write"));
             Err(problem.with_help(format!("write `\"{plain}\"`")))
         }
-        Some(_) if key == super::PPROF_KEY => check_pprof(value),
+        Some(_) if key == PPROF_KEY => check_pprof(value),
         Some(kind) => kind.check(key, value),
         None if plain == LIBP2P && *value != false => {
             let problem = ConfigProblem::of_value("trialnet cannot connect nodes that use libp2p".to_owned());
@@ -198,8 +216,7 @@ fn check_pprof(value: &Value) -> Result<toml::Value, ConfigProblem> {
     }
     let help = "pprof is on by default, at an address that trialnet assigns; a `run` step finds its URL in \
                 `TRIALNET_PPROF`, and a template its port in `node.ports.pprof`";
-    Flag.check(super::PPROF_KEY, value)
-        .map_err(|problem| problem.with_help(help))
+    Flag.check(PPROF_KEY, value).map_err(|problem| problem.with_help(help))
 }
 
 /// Parses a non-negative duration like Go's `time.ParseDuration` (`1h2m`, `1.5s`, `500ms`, `0`), rounded down to

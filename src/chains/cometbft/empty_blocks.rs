@@ -11,8 +11,7 @@ use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Ms, Node, Plan};
 use trialnet_template::Variables;
 
-use super::config::parse_duration;
-use super::{CONFIG_FILE, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL};
+use super::config::{CONFIG_FILE, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL, parse_duration};
 
 const KEYS: [&str; 2] = [EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL];
 

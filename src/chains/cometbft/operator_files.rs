@@ -7,9 +7,8 @@ use serde_json::Value;
 use trialnet_chain::{ChainError, operator_file};
 use trialnet_model::{Node, Plan};
 
-use super::config::{INDEXER, LIBP2P, flatten, is_address, is_managed};
+use super::config::{CONFIG_FILE, INDEXER, LIBP2P, PEX, PPROF_KEY, SIGNER_KEY, flatten, is_address, is_managed};
 use super::ready_made::ReadyMadeFiles;
-use super::{CONFIG_FILE, PEX, PPROF_KEY, SIGNER_KEY};
 
 /// The paths that CometBFT uses unless a key names others. Overriding a key that has one of them changes nothing.
 const STANDARD_PATHS: [&str; 7] = [
@@ -77,11 +76,13 @@ pub(super) fn read_core(
 /// Returns whether a test network cannot use this setting of a `config.toml`.
 fn is_overridden(key: &str, value: &Value) -> bool {
     match key {
-        "moniker" => false,
+        // A published file leaves the name to the operator, and CometBFT does not start without one.
+        "moniker" => *value == "",
         // State sync needs the servers and a block of the other network.
         PEX | PPROF_KEY | SIGNER_KEY | LIBP2P | "statesync.enable" => true,
-        // Steps look their transactions up.
+        // Steps send transactions, and look them up.
         INDEXER => *value != "kv",
+        "mempool.type" => *value == "nop",
         _ => is_managed(key) || value.as_str().is_some_and(is_address),
     }
 }

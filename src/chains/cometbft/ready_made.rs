@@ -17,9 +17,10 @@ use trialnet_model::files::text;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Ms, Plan};
 
-use super::config::{flatten, parse_duration};
+use super::config::{
+    CONFIG_FILE, CONSENSUS_OVERHEAD_MS, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL, METRICS_KEY, flatten, parse_duration,
+};
 use super::consensus_key::address_of;
-use super::{CONFIG_FILE, CONSENSUS_OVERHEAD_MS, EMPTY_BLOCKS, EMPTY_BLOCKS_INTERVAL, METRICS_KEY};
 
 /// The size in bytes of the largest genesis in a home directory. It is kept in memory.
 const MAX_GENESIS: u64 = 4 << 30;

@@ -275,17 +275,18 @@ fn pprof_listens_at_the_assigned_address_unless_it_is_turned_off() {
 #[test]
 fn an_operators_file_keeps_all_settings_that_suit_a_test_network() {
     let mut plan = plan("cometbft", 2, 0);
-    let published = "db_dir = 'data'\n[rpc]\nladdr = 'tcp://127.0.0.1:26657'\n[p2p]\nseeds = ''\n\
-                     [mempool]\nsize = 7\n[statesync]\nenable = true\n[tx_index]\nindexer = 'null'\n\
+    let published = "moniker = ''\ndb_dir = 'data'\n[rpc]\nladdr = 'tcp://127.0.0.1:26657'\n[p2p]\nseeds = ''\n\
+                     [mempool]\nsize = 7\ntype = 'nop'\n[statesync]\nenable = true\n[tx_index]\nindexer = 'null'\n\
                      [consensus]\ntimeout_commit = '5s'\ntimeout_propose = '3s'";
     let files = &mut plan.network.overrides.network.files;
     files.insert(CONFIG_FILE.to_owned(), published.into());
     let rendered = render(&plan).unwrap();
     let written = config(&rendered.nodes[1]);
     assert_eq!(written["mempool"]["size"].as_integer(), Some(7));
+    assert_eq!(written["moniker"].as_str(), Some("validator-1"));
     assert_eq!(written["rpc"]["laddr"].as_str(), Some("tcp://127.99.0.2:26657"));
     assert!(!written.contains_key("statesync") && !written.contains_key("tx_index"));
-    let keys = "consensus.timeout_commit, rpc.laddr, statesync.enable, tx_index.indexer";
+    let keys = "consensus.timeout_commit, mempool.type, rpc.laddr, statesync.enable, tx_index.indexer";
     assert_eq!(
         rendered.notices,
         [format!(
@@ -308,7 +309,6 @@ fn an_application_can_listen_on_tcp() {
     plan.network.app = Some(App::default());
     let address = json!("tcp://{{ node.ip }}:26658");
     plan.network.config.insert(PROXY_APP.to_owned(), address);
-    let mut spec = render(&plan).unwrap().nodes.remove(1);
-    spec.components.remove(0);
+    let spec = render(&plan).unwrap().nodes.remove(1);
     assert_eq!(config(&spec)["proxy_app"].as_str(), Some("tcp://127.99.0.2:26658"));
 }

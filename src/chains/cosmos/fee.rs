@@ -100,7 +100,8 @@ impl fmt::Display for GasPrices {
 
 /// Returns whether the SDK accepts `text` as the name of a token.
 pub(super) fn is_denom(text: &str) -> bool {
-    (3..=128).contains(&text.len())
+    // The SDK demands three characters, but a chain can lower that, as Union does for `au`.
+    (2..=128).contains(&text.len())
         && text.as_bytes()[0].is_ascii_alphabetic()
         && text
             .chars()
@@ -117,6 +118,7 @@ mod tests {
         assert_eq!(prices.to_string(), "0.025stake,10uatom");
         let fee: Vec<_> = prices.fee(500_041).collect();
         assert_eq!(fee, [("stake".into(), 12_502), ("uatom".into(), 5_000_410)]);
+        assert_eq!(GasPrices::parse("1au").unwrap().to_string(), "1au");
         let high = GasPrices::parse("4000000000000000atoken").unwrap();
         assert_eq!(high.fee(500_000).next().unwrap().1, 2 * 10_u128.pow(21));
     }

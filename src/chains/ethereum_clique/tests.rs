@@ -39,7 +39,7 @@ fn versions_with_clique_are_known() {
     let known = Clique.version("1.13.15").unwrap();
     assert_eq!(known.binary.as_deref(), Some("geth-1.13.15"));
     assert_eq!(known.image.as_deref(), Some("ethereum/client-go:v1.13.15"));
-    assert_eq!(known.reported_version.as_deref(), Some("1.13.15"));
+    assert_eq!(known.reported_version, None, "only the binary knows it");
     assert!(Clique.version("1.12.2").is_some());
     for other in ["1.14.0", "1.13.", "1.13", "1.13.x", "latest"] {
         assert_eq!(Clique.version(other), None, "{other}");

@@ -478,7 +478,7 @@ impl Version {
     /// Returns whether the version string that a node has `reported` is the `expected` one.
     ///
     /// A node with several programs reports a list, such as `execution 1.17.10, beacon 1.4.2`. `expected` may then name
-    /// any of its entries, with or without the label. A number also matches with a leading `v` or build metadata.
+    /// any of its entries, with or without the label. A number also matches a string with that version number.
     #[must_use]
     pub fn matches(reported: &str, expected: &str) -> bool {
         let is_listed = |wanted: &str| {

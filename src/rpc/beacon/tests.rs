@@ -155,5 +155,5 @@ fn an_expected_version_may_name_either_client() {
     for expected in ["1.17.1", "execution 1.4.2", "1.17.10, 1.5.0", ""] {
         assert!(!Version::matches(reported, expected), "{expected}");
     }
-    assert!(!Version::matches("node 1.0", "1.0"));
+    assert!(Version::matches("v1.0.0+abc", "1.0.0") && !Version::matches("1.0.0-rc1", "1.0.0"));
 }

@@ -103,7 +103,7 @@ fn mistakes_are_reported_in_the_extending_file() {
         ("components.cometbft.version = 'next'", "has no binary"),
         ("components.cometbft.image = 'own:1'", "has only an image"),
         ("components.node.args = 'start'", "has no binary or image"),
-        ("config.block_sync = true", "has no key `block_sync`"),
+        ("config.db_backent = 'x'", "no configuration key `db_backent`"),
         (
             "jobs = [{ name = 'key', per = 'node', run = 'x' }]",
             "does not run its job",

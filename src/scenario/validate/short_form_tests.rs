@@ -144,10 +144,10 @@ fn an_exact_height_of_a_running_chain_gets_a_warning() {
 }
 
 #[test]
-fn a_version_with_a_built_in_binary_knows_what_it_reports() {
+fn an_upgrade_leaves_the_reported_version_to_the_binary() {
     let text = scenario("upgrade = { to = 'new' }").replace("devnode", "cometbft");
     let plan = load(&format!("versions.new.binary = 'cometbft-0.38.26'\n{text}")).unwrap();
-    assert_eq!(plan.versions["new"].reported_version.as_deref(), Some("0.38.26"));
+    assert_eq!(plan.versions["new"].reported_version, None);
 }
 
 #[test]

@@ -119,7 +119,7 @@ fn only_a_chain_with_gossip_must_route_around_a_cut() {
 fn mistakes_in_the_search_space_are_reported() {
     for (keys, message) in [
         ("exclude = ['powerloss']", "power_loss"),
-        ("vary.'config.mempool.sise' = [1]", "mempool.sise"),
+        ("vary.'config.p2p.pax' = [true]", "p2p.pax"),
         ("upgrades = ['next']", "next"),
     ] {
         let error = create(BackendKind::Local, &format!("[explore]\n{keys}")).err().unwrap();

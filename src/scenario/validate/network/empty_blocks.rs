@@ -148,6 +148,10 @@ wait = '1s'"
                 ("files.'config/config.toml' = 'KEY_interval = \"4s\"'", every(4)),
                 (
                     "files.'config/config.toml' = 'moniker = \"a\"'\nconfig.KEY = false",
+                    IDLE,
+                ),
+                (
+                    "files.'config/config.toml' = 'moniker = \"{{ node.name }}\"'\nconfig.KEY = false",
                     BUSY,
                 ),
                 ("config.KEY = false\nenv.VAR = 'true'", BUSY),
