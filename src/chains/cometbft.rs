@@ -91,6 +91,8 @@ fn family_of(plan: &Plan, name: &str) -> Family {
 
 /// The port on which a node waits for a remote signer.
 const SIGNER: &str = "signer";
+/// The setup job in which a validator generates its own key.
+const KEY_JOB: &str = "key";
 
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("cometbft/starter.toml")),

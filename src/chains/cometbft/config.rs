@@ -30,8 +30,6 @@ pub(super) const PPROF_KEY: &str = "rpc.pprof_laddr";
 /// The configuration keys that make a validator wait for transactions, without a limit or for at most an interval.
 pub(super) const EMPTY_BLOCKS: &str = "consensus.create_empty_blocks";
 pub(super) const EMPTY_BLOCKS_INTERVAL: &str = "consensus.create_empty_blocks_interval";
-/// The setup job in which a validator generates its own key.
-pub(super) const KEY_JOB: &str = "key";
 /// The milliseconds that consensus adds to `timeout_commit` per block. Measured with four local validators in
 /// `tests/it/chain.rs`.
 pub(super) const CONSENSUS_OVERHEAD_MS: u64 = 60;
