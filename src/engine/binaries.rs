@@ -153,7 +153,9 @@ impl Questions<'_> {
 /// Returns whether a step compares the versions that nodes report, or sends a transaction whose format depends on them.
 fn depends_on_versions(step: &Step) -> bool {
     match &step.action {
-        Action::Upgrade(_) | Action::Membership(_) => true,
+        // The binary of a supervised node is its launcher, and the step states the version.
+        Action::Upgrade(upgrade) => !upgrade.supervised,
+        Action::Membership(_) => true,
         Action::Expect(expect) => matches!(expect.condition, Condition::Version { .. }),
         _ => step
             .change

@@ -202,18 +202,7 @@ impl NodeClient for CometClient {
 
     fn app_state(&self, height: u64) -> RpcFuture<'_, Option<String>> {
         Box::pin(async move {
-            let read = || self.stream::<BlockResults>("block_results", ("height", height.to_string()));
-            let is_missing = |error: &RpcError| error.to_string().contains("could not find results");
-            let mut result = read().await;
-            // A node stores a block before its results, so only their absence after the next block is final. They are
-            // absent if they were pruned, or if the application's response was empty.
-            if result.as_ref().is_err_and(is_missing) && self.participants(height).await.is_ok() {
-                result = read().await;
-                if result.as_ref().is_err_and(is_missing) {
-                    return Ok(None);
-                }
-            }
-            let result = match result {
+            let result: BlockResults = match self.stream("block_results", ("height", height.to_string())).await {
                 // With `discard_abci_responses`, the node has only its latest state.
                 Err(RpcError::Refused { message, .. }) if message.contains("not persisting") => return Ok(None),
                 result => result?,

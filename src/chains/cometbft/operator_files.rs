@@ -64,7 +64,11 @@ pub(super) fn read_core(
         return Ok(BTreeMap::new());
     };
     let mut values = flatten(root);
-    for (key, value) in values.extract_if(.., |key, value| is_overridden(key, value)) {
+    // Steps send transactions. The other settings of a disabled mempool, such as a size of 0, do not suit a real one.
+    let has_no_mempool = values.get("mempool.type").is_some_and(|kind| *kind == "nop");
+    let is_dropped =
+        |key: &str, value: &Value| is_overridden(key, value) || has_no_mempool && key.starts_with("mempool.");
+    for (key, value) in values.extract_if(.., |key, value| is_dropped(key, value)) {
         let is_idle = value == "" || value == false || STANDARD_PATHS.iter().any(|path| value == *path);
         if !is_idle && key != "version" {
             overridden.add(CONFIG_FILE, &key);
@@ -80,9 +84,8 @@ fn is_overridden(key: &str, value: &Value) -> bool {
         "moniker" => *value == "",
         // State sync needs the servers and a block of the other network.
         PEX | PPROF_KEY | SIGNER_KEY | LIBP2P | "statesync.enable" => true,
-        // Steps send transactions, and look them up.
+        // Steps look their transactions up.
         INDEXER => *value != "kv",
-        "mempool.type" => *value == "nop",
         _ => is_managed(key) || value.as_str().is_some_and(is_address),
     }
 }

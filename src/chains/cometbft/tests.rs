@@ -276,7 +276,7 @@ fn pprof_listens_at_the_assigned_address_unless_it_is_turned_off() {
 fn an_operators_file_keeps_all_settings_that_suit_a_test_network() {
     let mut plan = plan("cometbft", 2, 0);
     let published = "moniker = ''\ndb_dir = 'data'\n[rpc]\nladdr = 'tcp://127.0.0.1:26657'\n[p2p]\nseeds = ''\n\
-                     [mempool]\nsize = 7\ntype = 'nop'\n[statesync]\nenable = true\n[tx_index]\nindexer = 'null'\n\
+                     [mempool]\nsize = 7\n[statesync]\nenable = true\n[tx_index]\nindexer = 'null'\n\
                      [consensus]\ntimeout_commit = '5s'\ntimeout_propose = '3s'";
     let files = &mut plan.network.overrides.network.files;
     files.insert(CONFIG_FILE.to_owned(), published.into());
@@ -286,13 +286,17 @@ fn an_operators_file_keeps_all_settings_that_suit_a_test_network() {
     assert_eq!(written["moniker"].as_str(), Some("validator-1"));
     assert_eq!(written["rpc"]["laddr"].as_str(), Some("tcp://127.99.0.2:26657"));
     assert!(!written.contains_key("statesync") && !written.contains_key("tx_index"));
-    let keys = "consensus.timeout_commit, mempool.type, rpc.laddr, statesync.enable, tx_index.indexer";
+    let keys = "consensus.timeout_commit, rpc.laddr, statesync.enable, tx_index.indexer";
     assert_eq!(
         rendered.notices,
         [format!(
             "the test network overrides these keys of your config.toml: {keys}"
         )]
     );
+
+    let files = &mut plan.network.overrides.network.files;
+    files.insert(CONFIG_FILE.to_owned(), "[mempool]\ntype = 'nop'\nsize = 0".into());
+    assert!(!config(&render(&plan).unwrap().nodes[0]).contains_key("mempool"));
 
     let files = &mut plan.network.overrides.network.files;
     files.insert(CONFIG_FILE.to_owned(), "moniker = '{{ node.name }}'".into());

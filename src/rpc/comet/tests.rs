@@ -372,21 +372,6 @@ async fn the_results_of_a_block_may_exceed_the_limit_of_a_response() {
 }
 
 #[tokio::test]
-async fn missing_results_are_final_once_the_next_block_exists() {
-    for canonical in [true, false] {
-        let signed_header = json!({ "header": {}, "commit": { "height": "7", "signatures": [] } });
-        let commit = json!({ "result": { "signed_header": signed_header, "canonical": canonical } });
-        let missing = json!({ "error": { "code": -32603, "message": "could not find results for height #7" } });
-        let respond = move |uri: String| {
-            let response = if uri.starts_with("/commit") { &commit } else { &missing };
-            body(200, response.to_string())
-        };
-        let state = rpc(serve(respond).await, HANG_GUARD).app_state(7).await;
-        assert_eq!(state.ok(), canonical.then_some(None));
-    }
-}
-
-#[tokio::test]
 async fn signers_are_the_votes_for_the_block_in_the_canonical_commit() {
     let node = async |canonical: bool| {
         let signatures = [(2, "aa"), (1, ""), (3, "BB"), (2, "CC")]
