@@ -182,8 +182,6 @@ impl Chain for CosmosSdk {
             let app = toml::to_string(&app).map_err(|error| ChainError::of_config(node, error))?;
             variables["core_defaults"] = core_defaults.as_str().into();
             variables["app"] = app.into();
-            let own_client = operator_files::read(plan, node, "config/client.toml")?;
-            variables["own_client"] = own_client.unwrap_or_default().to_string().into();
             nodes.push(variables);
         }
         Ok(ChainVariables {

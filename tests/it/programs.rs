@@ -92,8 +92,7 @@ fn a_chain_runs_with_its_operators_files_and_its_least_commission() {
     let text = "chain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nblock_time = '200ms'\n\
                 groups.validator.data = './home'\nfiles.'config/app.toml' = { from = './app.toml' }\n\
                 genesis.set.'app_state.staking.params.min_commission_rate' = '0.200000000000000000'\n\
-                [[steps]]\ntx.value = 'a=1'\n[[steps]]\nexpect.tx = { within = \"1m\" }\n\
-                [[steps]]\nrun = { node = 'validator-0', command = 'wasmd-0.55.1 status --home .' }";
+                [[steps]]\ntx.value = 'a=1'\n[[steps]]\nexpect.tx = { within = \"1m\" }";
     let overridden = "config.toml: rpc.laddr, statesync.enable, tx_index.indexer";
     run(dir.path(), &with_hang_guards(text), 0, overridden);
 }
