@@ -207,10 +207,14 @@ pub(crate) fn is_address(text: &str) -> bool {
             .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
 }
 
-/// Validates the key that turns pprof on or off. The default address, written as a template, means `true`.
+/// Validates the key that turns pprof on or off. The default address, written as a template, means `true`, and
+/// an empty one `false`.
 fn check_pprof(value: &Value) -> Result<toml::Value, ConfigProblem> {
     if *value == "{{ node.ip }}:6060" {
         return Ok(true.into());
+    }
+    if *value == "" {
+        return Ok(false.into());
     }
     let help = "pprof is on by default, at an address that trialnet assigns; a `run` step finds its URL in \
                 `TRIALNET_PPROF`, and a template its port in `node.ports.pprof`";
@@ -277,6 +281,7 @@ mod tests {
             assert!(!problem.key && problem.message.contains(key), "{problem:?}");
         }
         assert!(check(LIBP2P, &json!(true)).is_err());
+        assert_eq!(check(PPROF_KEY, &json!("")), Ok(false.into()));
         for key in ["timeout_commit", "consensus.timeout_comit"] {
             let help = check(key, &json!("1s")).unwrap_err().help.unwrap();
             assert_eq!(help, "did you mean `consensus.timeout_commit`?");
