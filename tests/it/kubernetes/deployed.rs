@@ -137,6 +137,6 @@ async fn a_node_that_dials_by_name_keeps_the_address_of_a_deleted_pod() {
     require_binary("cometbft-0.38.17");
     let shipped = include_str!("../../../scenarios/expected-failures/kubernetes-stale-peer-address.toml");
     let scenario = without_outcome(shipped).replace("kubernetes-stale-peer-address", "NAME");
-    let finding = run_to(Verdict::ExpectationFailed, &scenario).await;
+    let finding = run_to(Verdict::LivenessFailed, &scenario).await;
     assert_eq!(finding["code"], "expect/recovery", "{finding}");
 }
