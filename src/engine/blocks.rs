@@ -13,7 +13,7 @@ use trialnet_judge::Judge;
 use trialnet_model::Ms;
 use trialnet_model::error::Context as _;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::{Record, RpcFailure};
+use trialnet_model::record::{Header, Record, RpcFailure};
 use trialnet_model::{Capability, Load, NodeName, Plan, Start};
 use trialnet_rpc::{Rpc, RpcError};
 use trialnet_tasks::join_all;
@@ -43,13 +43,58 @@ pub(crate) async fn mine_first_block(network: &Network, height: u64) -> Result<(
     mined.context(InfraCode::Rpc, "cannot mine the first block")
 }
 
+/// Returns whether the nodes start without data.
+fn is_new_chain(plan: &Plan) -> bool {
+    let data = &plan.network.data;
+    plan.network_has(Capability::StartedByRun) && data.from.is_none() && data.directories.is_empty()
+}
+
+/// Checks that the nodes of a chain whose slots begin at `genesis_time` were up in time.
+///
+/// # Errors
+/// `infra/start-timeout` if a whole epoch has no block. Lodestar cannot sync across one, so the chain would be blamed
+/// for a node that does not recover.
+pub(crate) async fn check_first_block_time(network: &Network) -> Result<(), InfraError> {
+    let plan = &network.plan;
+    let delay = plan
+        .network
+        .stored_definition()
+        .map_or(Ms(0), |chain| chain.genesis_delay);
+    let Some(epoch) = plan.network.epoch().filter(|_| delay > Ms(0) && is_new_chain(plan)) else {
+        return Ok(());
+    };
+    let Some(rpc) = network.rpc.get(network.first_node()) else {
+        return Ok(());
+    };
+    let headers = rpc.headers(1, 1).await.unwrap_or_default();
+    let Some(time) = headers.first().and_then(Header::unix_time) else {
+        return Ok(());
+    };
+    check_lateness(time.since(Ms::secs(network.addresses().time) + delay), epoch, delay)
+}
+
+fn check_lateness(lateness: Ms, epoch: Ms, delay: Ms) -> Result<(), InfraError> {
+    // The first epoch has the genesis block.
+    if lateness < epoch * 2 {
+        return Ok(());
+    }
+    let message = format!("the nodes started too slowly: the first block came {lateness} after the genesis time");
+    let needed = delay + lateness + epoch;
+    let help = format!(
+        "run fewer nodes, or extend the chain's definition with `genesis_delay = \"{}s\"`",
+        needed.0 / 1000
+    );
+    Err(InfraError::new(InfraCode::StartTimeout, message).with_help(help))
+}
+
 /// Waits until the nodes have executed a block that is newer than their start. The judge reports a chain that stalls.
 pub(crate) async fn warm_up(network: &Network) {
     // Nodes that start without data have executed every block that they report.
-    let data = &network.plan.network.data;
-    let is_new =
-        network.plan.network_has(Capability::StartedByRun) && data.from.is_none() && data.directories.is_empty();
-    let first = if is_new { 0 } else { network.quorum_height().await };
+    let first = if is_new_chain(&network.plan) {
+        0
+    } else {
+        network.quorum_height().await
+    };
     let nodes = network
         .plan
         .network
@@ -222,4 +267,16 @@ async fn send_block_tx(network: Arc<Network>, number: usize, nodes: Arc<[Mutex<R
 pub(crate) fn no_blocks(cause: RpcError) -> InfraError {
     let message = "the chain makes blocks only on request, but no node accepts the transactions or `mine` requests";
     InfraError::new(InfraCode::Rpc, message).caused_by(cause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_epoch_after_the_genesis_is_the_hosts_failure() {
+        let check = |seconds| check_lateness(Ms::secs(seconds), Ms::secs(16), Ms::secs(120));
+        assert!(check(30).is_ok());
+        assert_eq!(check(32).unwrap_err().code(), InfraCode::StartTimeout);
+    }
 }

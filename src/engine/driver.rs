@@ -31,7 +31,7 @@ use trialnet_state::Session;
 use trialnet_tasks as tasks;
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
-use crate::blocks::{mine_first_block, no_blocks, start_block_requests, warm_up};
+use crate::blocks::{check_first_block_time, mine_first_block, no_blocks, start_block_requests, warm_up};
 use crate::closing::{ClosingAudit, diagnose, shut_down};
 use crate::control::Request;
 use crate::conversion::Converter;
@@ -449,6 +449,7 @@ impl RunDriver {
         }
         drop(timeout(self.plan.timeouts.settle.duration(), first_tx.wait_for(Result::is_ok)).await);
         first_tx.borrow().clone().map_err(no_blocks)?;
+        Box::pin(check_first_block_time(&network)).await?;
         self.wait_until_caught_up().await;
         if self.chain.info().needs_warm_up {
             warm_up(&network).await;

@@ -208,7 +208,7 @@ tables! {
     /// Timeouts for starting the network, running the steps and letting nodes catch up.
     Timeouts "`timeouts`" {
         /// Timeout from starting the first process until every node responds and the first block exists. Default:
-        /// 2m, plus 3s for each MiB of `genesis.from`, up to 1h.
+        /// 2m, plus the chain's `genesis_delay`, plus 3s for each MiB of `genesis.from`, up to 1h.
         start: Ms,
         /// Timeout from the time the network is ready until the last step finishes. Default: 10m, plus the same
         /// time for `genesis.from`.

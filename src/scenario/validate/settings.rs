@@ -57,7 +57,8 @@ fn validate_timeouts(net: &CheckedNetwork, raw: Option<&At<raw::Timeouts>>, out:
     let genesis = net.plan.network.overrides.genesis_source.as_ref();
     let size = genesis.map_or(0, |source| source.size);
     let loading = (LOAD_TIME_PER_MIB * (size >> 20)).min(MAX_LOAD_TIME);
-    let start = Ms::secs(120) + loading;
+    let definition = net.plan.network.stored_definition();
+    let start = Ms::secs(120) + loading + definition.map_or(Ms(0), |chain| chain.genesis_delay);
     let run = Ms::secs(600) + loading;
     // After the last step every node has to see a few more blocks.
     let blocks = net.plan.network.block_time * SETTLE_BLOCKS;
