@@ -449,15 +449,20 @@ impl RunDriver {
         }
         drop(timeout(self.plan.timeouts.settle.duration(), first_tx.wait_for(Result::is_ok)).await);
         first_tx.borrow().clone().map_err(no_blocks)?;
-        Box::pin(check_first_block_time(&network)).await?;
+        Box::pin(self.prepare_for_steps(&network)).await?;
+        Ok(network)
+    }
+
+    /// Brings a network that has its first block into the state on which the steps and the faults rely.
+    async fn prepare_for_steps(&self, network: &Network) -> Result<(), InfraError> {
+        Box::pin(check_first_block_time(network)).await?;
         self.wait_until_caught_up().await;
         if self.chain.info().needs_warm_up {
-            warm_up(&network).await;
+            warm_up(network).await;
         }
         Box::pin(network.faults.check_peer_ports()).await?;
         Box::pin(network.faults.calibrate_clocks(&self.plan)).await?;
-        Box::pin(network.faults.sync_initial_writes()).await?;
-        Ok(network)
+        Box::pin(network.faults.sync_initial_writes()).await
     }
 
     /// Gives the nodes the same time to catch up as a node that a step starts. The judge reports those that still lag.
