@@ -80,6 +80,6 @@ fn ethereum_divides_its_keys_by_power_and_gives_its_jobs_the_edited_genesis() {
         serde_json::from_slice(jobs[node].files[0].content.inline_bytes()).unwrap()
     };
     assert_eq!(genesis(0)["gasLimit"], "0x2000000");
-    assert_eq!(genesis(0)["config"]["osakaTime"], addresses.time + 45 + 3 * 8 * 2);
+    assert_eq!(genesis(0)["config"]["osakaTime"], addresses.time + 120 + 3 * 8 * 2);
     assert!(genesis(2)["config"]["osakaTime"].is_null() && genesis(2)["config"]["pragueTime"] == 0);
 }
