@@ -1,15 +1,26 @@
-//! The funded accounts that a scenario declares. Their secp256k1 keys derive from [`Plan::key_seed`].
+//! The accounts that a scenario can name: those that it declares, and the operator of each node. Unless the scenario
+//! brings them, their secp256k1 keys derive from [`Plan::key_seed`].
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use trialnet_model::Plan;
+use trialnet_model::plan::overrides::AccountSource;
+use trialnet_model::plan::secrets;
 use trialnet_template::Variables;
 
 use crate::adapter::Chain;
 use crate::error::ChainError;
-use crate::keys::Purpose;
 use crate::keys::secp256k1::Key;
+use crate::keys::{Purpose, mnemonic};
+use crate::tx::funded_name;
+
+/// The configuration key for the coin type with which a mnemonic gives a key. The default is Ethereum's.
+pub const COIN_TYPE: &str = "coin_type";
+
+/// The prefixes of the names from which declared accounts and operators derive. No step ID has a space.
+const DECLARED: &str = "account ";
+const OPERATOR: &str = "operator of ";
 
 /// The name of the template variable that funds the senders of transactions and the scenario's accounts. It has the
 /// format of `alloc` in an execution client's genesis.
@@ -31,38 +42,127 @@ pub fn parse_wei(amount: &str) -> Result<u128, &'static str> {
     Err(HELP)
 }
 
-/// Returns the name from which the key of the scenario's account `name` is derived. No step can have it as its ID.
-pub fn key_name(name: &str) -> String {
-    format!("account {name}")
+/// Parses an Ethereum address, such as `0x70997970C51812dc3A010C7d01b50e0d17dc79C8`.
+///
+/// # Errors
+/// A description of the valid addresses, if `text` is not one.
+pub fn parse_ethereum_address(text: &str) -> Result<[u8; 20], &'static str> {
+    let bytes = text.strip_prefix("0x").and_then(|digits| hex::decode(digits).ok());
+    let address = bytes.and_then(|bytes| bytes.try_into().ok());
+    address.ok_or("write `0x` and 40 hex digits")
 }
 
-/// Returns the key of the scenario's account `name`.
-pub fn account_key(plan: &Plan, name: &str) -> Key {
-    Key::derive(plan.key_seed(), Purpose::Account, &key_name(name))
+/// Returns the name from which the key of the scenario's account `name` is derived.
+pub fn key_name(name: &str) -> String {
+    format!("{DECLARED}{name}")
+}
+
+/// Returns the name from which the key of a node's operator is derived. On a chain with staking, that account holds
+/// the node's stake.
+pub fn operator(node: &str) -> String {
+    format!("{OPERATOR}{node}")
+}
+
+/// Returns the name that derives the key for a step's `from`: a declared account, or else a node's operator.
+pub fn signer_name(plan: &Plan, from: &str) -> String {
+    if plan.network.overrides.accounts.contains_key(from) || plan.node_index(from).is_none() {
+        return key_name(from);
+    }
+    operator(from)
+}
+
+/// Returns the mnemonic or the address that the scenario gives for the account derived from `name`.
+pub fn source_of<'a>(plan: &'a Plan, name: &str) -> Option<&'a AccountSource> {
+    plan.network.overrides.account_sources.get(name.strip_prefix(DECLARED)?)
+}
+
+/// Returns the mnemonic of the account derived from `name`. The many senders of a step have none.
+fn mnemonic_of(plan: &Plan, name: &str) -> Option<String> {
+    let is_named = name.starts_with(DECLARED) || name.starts_with(OPERATOR);
+    match source_of(plan, name) {
+        Some(AccountSource::Mnemonic(words)) => Some(words.clone()),
+        None if is_named && plan.network.overrides.has_mnemonics => Some(mnemonic::generate(plan.key_seed(), name)),
+        _ => None,
+    }
+}
+
+/// Returns the key that derives from `name`: a [`key_name`], an [`operator`], or the name of a step's sender. The key
+/// of an account that is only an address does not belong to that address.
+pub fn derive_key(plan: &Plan, name: &str) -> Key {
+    let configured = plan.network.config.get(COIN_TYPE).and_then(Value::as_u64);
+    let coin_type = configured.map_or(mnemonic::ETHEREUM, |number| number as u32);
+    let Some(words) = mnemonic_of(plan, name) else {
+        return Key::derive(plan.key_seed(), Purpose::Account, &funded_name(plan, name));
+    };
+    // Only a scenario that validation is about to reject has invalid words.
+    let key = mnemonic::derive_key(&words, coin_type);
+    let key = key.unwrap_or_else(|| Key::derive(plan.key_seed(), Purpose::Account, name));
+    if source_of(plan, name).is_some() {
+        keep_secret(name, &words, &key);
+    }
+    key
+}
+
+/// Makes `key` a secret of this process if the `words` from which it derives are one.
+fn keep_secret(name: &str, words: &str, key: &Key) {
+    let known = secrets::current();
+    if known.mask_str(words) != words && known.mask_str(&key.private()) == key.private() {
+        secrets::add(&format!("{}.private_key", name.trim_prefix(DECLARED)), &key.private());
+    }
+}
+
+/// Returns the Ethereum address of the account derived from `name`.
+pub fn ethereum_address(plan: &Plan, name: &str) -> [u8; 20] {
+    match source_of(plan, name) {
+        Some(AccountSource::Address(text)) => parse_ethereum_address(text).unwrap_or_default(),
+        _ => derive_key(plan, name).account(),
+    }
 }
 
 /// Returns the template variable `accounts`: a list of tables with the strings `name`, `balance`, `address`,
-/// `private_key` (32 bytes in hex) and `public_key` (33 bytes in hex). The address has Ethereum's format, unless the
-/// chain has its own.
+/// `mnemonic`, `private_key` (32 bytes in hex) and `public_key` (33 bytes in hex). The last three are empty for an
+/// account that is only an address. The address has Ethereum's format, unless the chain has its own.
 #[must_use]
 pub fn describe_accounts(chain: &dyn Chain, plan: &Plan) -> Value {
-    let format = chain.capabilities().accounts;
     let mut accounts = Vec::new();
     for (name, balance) in &plan.network.overrides.accounts {
-        let key = account_key(plan, name);
-        let address = match format {
-            Some(format) => format.address(plan, name),
-            None => format!("0x{}", key.address()),
-        };
-        accounts.push(json!({
-            "name": name,
-            "balance": balance,
-            "address": address,
-            "private_key": key.private(),
-            "public_key": hex::encode(key.compressed_point()),
-        }));
+        let mut account = describe_key(plan, &key_name(name));
+        account["name"] = name.as_str().into();
+        account["balance"] = balance.as_str().into();
+        if let Some(format) = chain.capabilities().accounts {
+            account["address"] = format.address(plan, name).into();
+        }
+        accounts.push(account);
     }
     Value::Array(accounts)
+}
+
+/// Returns the table `operator` of a node in templates: the keys of an account, and on a chain with staking
+/// `validator_address`. `None` if the chain funds no operators.
+#[must_use]
+pub fn describe_operator(chain: &dyn Chain, plan: &Plan, node: &str) -> Option<Value> {
+    let staking = chain.capabilities().converted_accounts;
+    if staking.is_none() && !plan.network.overrides.has_mnemonics {
+        return None;
+    }
+    let mut table = describe_key(plan, &operator(node));
+    if let Some(Value::Object(addresses)) = staking.map(|staking| staking.describe_operator(plan, node)) {
+        table.as_object_mut()?.extend(addresses);
+    }
+    Some(table)
+}
+
+fn describe_key(plan: &Plan, name: &str) -> Value {
+    if let Some(AccountSource::Address(address)) = source_of(plan, name) {
+        return json!({ "address": address, "mnemonic": "", "private_key": "", "public_key": "" });
+    }
+    let key = derive_key(plan, name);
+    json!({
+        "address": format!("0x{}", key.address()),
+        "mnemonic": mnemonic_of(plan, name).unwrap_or_default(),
+        "private_key": key.private(),
+        "public_key": hex::encode(key.compressed_point()),
+    })
 }
 
 /// Renders the configuration keys that refer to `accounts`, with the addresses that they have in this run. `plan` must

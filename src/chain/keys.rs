@@ -2,6 +2,7 @@
 //!
 //! This file has the ed25519 keys, in the formats that CometBFT and the devnode share.
 
+pub mod mnemonic;
 pub mod secp256k1;
 
 use std::collections::BTreeMap;

@@ -22,7 +22,7 @@ pub use self::accounts::{describe_accounts, render_config_templates};
 pub use self::adapter::capabilities::{
     Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, ConvertedAccounts, EmptyBlocks,
     GenesisReports, Governance, Ibc, InputGenerator, InputTarget, Jailing, MembershipMethod, Messages,
-    PowerTransactions, ProposalStatus, ReadyMadeHome, Route, StateSync, Transactions, TrustOptions, ValidatorVotes,
+    PowerTransactions, ProposalContent, ProposalStatus, ReadyMadeHome, Route, StateSync, Transactions, TrustOptions, TxRequest, ValidatorVotes,
 };
 pub use self::adapter::info::{ChainInfo, NodeCost};
 pub use self::adapter::layout::{HOME, NodeLayout, P2P, RPC};

@@ -32,7 +32,9 @@ pub fn tx_bytes(
                 .ok_or_else(|| unsupported(tx, "transactions"))?;
             Ok(transactions.text_tx(plan, &tx.id, text))
         }
-        TxBody::Messages(_) | TxBody::Transfer(_) => Err(unsupported(tx, "encoding messages without a node")),
+        TxBody::Messages(_) | TxBody::Transfer(_) | TxBody::Payment { .. } => {
+            Err(unsupported(tx, "encoding this transaction without a node"))
+        }
         TxBody::Code(code) => {
             let contracts = capabilities.contracts.ok_or_else(|| unsupported(tx, "contracts"))?;
             Ok(contracts.contract_tx(plan, &tx.id, None, code))
@@ -117,17 +119,13 @@ fn late_senders(plan: &Plan) -> Vec<String> {
         }
         // An account of the scenario or of an operator sends such a transaction.
         let has_own_account = match &step.action {
-            Action::Tx(tx) => matches!(
-                tx.body,
-                TxBody::Messages(_) | TxBody::Transfer(_) | TxBody::Power { .. }
-            ),
+            Action::Tx(tx) => tx.signer().is_some() || matches!(tx.body, TxBody::Power { .. }),
             _ => false,
         };
         if !has_own_account {
             names.extend(senders_of(step));
         }
-        let proposals = plan.proposals().filter(|(of, ..)| of.index == step.index);
-        names.extend(proposals.map(|(_, id, _)| id.to_owned()));
+        names.extend(step.proposer().map(str::to_owned));
     }
     names
 }

@@ -12,7 +12,7 @@ use trialnet_model::plan::service::Service;
 use trialnet_model::{Capability, Node, Plan};
 use trialnet_template::{PLACEHOLDER, SharedValue, TemplateError, Variables, tls};
 
-use crate::accounts::describe_accounts;
+use crate::accounts::{describe_accounts, describe_operator};
 use crate::adapter::layout::{HOME, RPC};
 use crate::adapter::{Chain, ChainVariables};
 use crate::keys::{Key, Purpose, secp256k1, secret};
@@ -95,6 +95,9 @@ impl<'a> NetworkVariables<'a> {
         for (index, node) in plan.network.nodes.iter().enumerate() {
             let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
             table["index"] = index.into();
+            if let Some(operator) = describe_operator(chain, plan, &node.name) {
+                table["operator"] = operator;
+            }
             table["jobs"] = Json::Object(jobs.remove(node.name.as_str()).unwrap_or_default());
             table["config"] = describe_config(chain, plan, &node.config);
             if !definition.vars.is_empty() {

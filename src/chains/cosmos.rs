@@ -4,8 +4,7 @@
 //! binary's `init` command. Trialnet adds accounts, balances and validators with keys derived from the seed, so no
 //! keyring is needed and the same plan always has the same genesis.
 //!
-//! One unit of voting power is a stake of a million tokens. Every node's operator has an account, as does every step
-//! that sends transactions.
+//! Every node's operator has an account, as does every step that sends transactions.
 
 mod accounts;
 mod bank;
@@ -14,6 +13,7 @@ mod converted;
 mod decimal;
 mod defaults;
 mod detect;
+mod evm;
 mod fee;
 mod generate;
 mod genesis;
@@ -21,8 +21,10 @@ mod governance;
 mod ibc;
 mod import;
 mod messages;
+mod params;
 mod proto;
 mod query;
+mod schema;
 mod slashing;
 mod tx;
 
@@ -33,9 +35,9 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::LazyLock;
 
-use accounts::{account, account_number, configured_denom, denom, operator};
+use accounts::{account, account_number, configured_denom, denom, operator, power_reduction};
 use config::{
-    BECH32_PREFIX, BOND_DENOM, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION,
+    ACCOUNT_KEY_TYPE, POWER_REDUCTION, BECH32_PREFIX, BOND_DENOM, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION,
     MINIMUM_GAS_PRICES, OPERATOR_PREFIX,
 };
 use defaults::APP_FILE;
@@ -43,7 +45,7 @@ use fee::{GasPrices, is_denom};
 use prost::Message as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use trialnet_chain::accounts::key_name;
+use trialnet_chain::accounts::{COIN_TYPE, key_name};
 use trialnet_chain::config::ValueKind;
 use trialnet_chain::genesis::path::PathError;
 use trialnet_chain::genesis::{PREFIX as GENESIS, path};
@@ -55,13 +57,14 @@ use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances, Workload}
 use trialnet_chain::{
     Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem,
     Configuration, EmptyBlocks, Jailing, JobOutputs, MembershipMethod, PowerTransactions, ReadyMadeHome, SENDERS,
-    Transactions, TrustOptions, ValidatorKey, chain_id,
+    Transactions, TrustOptions, TxRequest, ValidatorKey, chain_id,
 };
 use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::NodeAddresses;
 use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::definition::{Definition, Job};
 use trialnet_model::plan::binary::split_version;
+use trialnet_model::plan::governance::Vote;
 use trialnet_model::plan::membership::{ChangeMethod, PowerChange};
 use trialnet_model::plan::upgrade::KeyMove;
 use trialnet_model::{Action, Load, Ms, Network, Plan, Step, SyncMode, Version};
@@ -129,6 +132,7 @@ impl Chain for CosmosSdk {
     fn definition(&self, network: &Network) -> Definition {
         let mut definition = network.stored_definition().cloned().unwrap_or_default();
         cometbft::add_optional_ports(&mut definition, network);
+        evm::add_ports(&mut definition, network);
         definition
     }
 
@@ -247,7 +251,20 @@ impl Configuration for CosmosSdk {
             GOV_VERSION => ValueKind::OneOf(&["v1", "v1beta1"]).check(key, value).map(drop),
             GAS_PRICE | MINIMUM_GAS_PRICES => prices.check(key, value).map(drop),
             FEE_MARKET => ValueKind::Flag.check(key, value).map(drop),
+            KEY_TYPE if value.as_str().is_some_and(|name| name.starts_with("eth")) => {
+                let problem = ConfigProblem::of_value(format!("`{key}` is the type of the consensus keys"));
+                Err(problem.with_help("remove it; trialnet detects the type of the accounts' keys from the binary"))
+            }
             KEY_TYPE => KEY_TYPES.check(key, value).map(drop),
+            ACCOUNT_KEY_TYPE if !value.as_str().is_some_and(|url| url.starts_with('/')) => Err(
+                ConfigProblem::wrong_value(key, "a type URL such as \"/cosmos.crypto.secp256k1.PubKey\"", value),
+            ),
+            COIN_TYPE if value.as_u64().is_none_or(|number| number >= 1 << 31) => {
+                Err(ConfigProblem::wrong_value(key, "a coin type of SLIP-44, such as 118", value))
+            }
+            POWER_REDUCTION if accounts::parse_power_reduction(value).is_none() => {
+                Err(ConfigProblem::wrong_value(key, "a power of ten up to 10^18, such as 1000000", value))
+            }
             COMMISSION_RATE if decimal::from_json(value).is_none_or(|rate| rate > decimal::ONE) => Err(
                 ConfigProblem::wrong_value(key, "a rate from 0 to 1, such as 0.1", value),
             ),
@@ -299,7 +316,8 @@ impl Configuration for CosmosSdk {
     }
 
     fn is_in_genesis(&self, key: &str) -> bool {
-        [BECH32_PREFIX, OPERATOR_PREFIX, DENOM, KEY_TYPE].contains(&key) || key.starts_with(GENESIS)
+        let of_accounts = [BECH32_PREFIX, OPERATOR_PREFIX, ACCOUNT_KEY_TYPE, COIN_TYPE];
+        of_accounts.contains(&key) || [DENOM, POWER_REDUCTION, KEY_TYPE].contains(&key) || key.starts_with(GENESIS)
     }
 
     fn read_home(&self, home: &Path) -> Result<ReadyMadeHome, String> {
@@ -317,6 +335,11 @@ impl Accounts for CosmosSdk {
         genesis::parse_coins(amount).map(drop).ok_or(help)
     }
 
+    fn check_address(&self, address: &str) -> Result<(), &'static str> {
+        let help = "write a Bech32 address with a valid checksum, such as `keys show` prints";
+        accounts::parse_address(address).map(drop).ok_or(help)
+    }
+
     fn address(&self, plan: &Plan, name: &str) -> String {
         account(plan, &key_name(name)).address()
     }
@@ -329,6 +352,12 @@ impl Transactions for CosmosSdk {
 
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
         Box::pin(async move {
+            if load.call.is_some() {
+                return match evm::connect(rpc).await {
+                    Ok(endpoint) => endpoint.send_load(plan, load, rpc, numbers).await,
+                    Err(error) => vec![Err(error); numbers.len()],
+                };
+            }
             let plan = match fee::with_market_price(plan, rpc).await {
                 Ok(plan) => plan,
                 Err(error) => return vec![Err(error); numbers.len()],
@@ -336,6 +365,38 @@ impl Transactions for CosmosSdk {
             let build = transfer_builder(&plan, sender(load, numbers[0]), "x".repeat(load.size));
             send_in_sequence(rpc, numbers[0] / SENDERS, numbers.len(), build).await
         })
+    }
+
+    fn sign_request<'a>(
+        &'a self,
+        plan: &'a Plan,
+        signer: &'a str,
+        request: TxRequest<'a>,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, Vec<u8>> {
+        Box::pin(async move {
+            match request {
+                TxRequest::Payment { to, amount } => messages::sign_payment(plan, signer, to, amount, rpc).await,
+                TxRequest::Contract { .. } => evm::connect(rpc).await?.sign_request(plan, signer, request).await,
+            }
+        })
+    }
+
+    fn correct_sequence(&self, plan: &Plan, tx: &[u8], error: &RpcError) -> Option<Vec<u8>> {
+        let mut tx = proto::TxRaw::decode(tx).ok()?;
+        let mut auth_info = proto::AuthInfo::decode(&*tx.auth_info).ok()?;
+        let signer = auth_info.signer_infos.first_mut()?;
+        signer.sequence = expected_sequence(error)?;
+        let mut nodes = plan.network.nodes.iter().map(|node| &node.name);
+        let node = nodes.find(|node| account(plan, &operator(node)).public_key() == signer.public_key)?;
+        // A counted sequence is better: with it, a request that is repeated cannot change the stake twice.
+        if plan.saved_plan().is_none() && !plan.steps.iter().any(|step| has_uncertain_tx(step, node)) {
+            return None;
+        }
+        tx.auth_info = auth_info.encode_to_vec();
+        let name = operator(node);
+        let signed = tx::add_signature(tx, &account(plan, &name), &chain_id(plan), account_number(plan, &name));
+        Some(signed.encode_to_vec())
     }
 
     fn with_current_fees<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc) -> RpcFuture<'a, Cow<'a, Plan>> {
@@ -420,7 +481,7 @@ impl Jailing for CosmosSdk {
 
     fn power_after_jail(&self, plan: &Plan, node: &str) -> u64 {
         let tokens = staked_tokens(plan, owner_of_key(plan, node, plan.steps.len()));
-        u64::try_from(tokens / tx::TOKENS_PER_POWER).unwrap_or(u64::MAX)
+        u64::try_from(tokens / power_reduction(&plan.network)).unwrap_or(u64::MAX)
     }
 
     fn jailed_until<'a>(&'a self, plan: &'a Plan, step: &'a str, node: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64> {
@@ -483,6 +544,7 @@ fn app_defaults(plan: &Plan, reserved: Option<&NodeAddresses>) -> Value {
         "grpc": { "enable": true, "address": format!("{ip}:{grpc_port}") },
         "grpc-web": { "enable": false, "address": format!("{ip}:9091") },
     });
+    evm::set_addresses(&mut document, ip, |port| reserved?.ports.get(port).copied());
     if plan.network.nodes.iter().any(|node| node.sync == SyncMode::State) {
         // SDK 0.45 refuses to snapshot a height that it will prune. A `snapshot-keep-recent` of 0 keeps all snapshots.
         document["pruning"] = "nothing".into();
@@ -609,21 +671,32 @@ fn count_votes(plan: &Plan, owner: &str, before: usize) -> usize {
     let mut votes = plan
         .saved_plan()
         .map_or(0, |saved| count_votes(saved, owner, usize::MAX));
-    for (step, ..) in plan.proposals() {
-        if step.index < before && has_stake(plan, owner, step.index) {
+    for (step, _) in plan.proposers() {
+        if step.index < before && step.vote_of(owner) != Vote::None && has_stake(plan, owner, step.index) {
             votes += 1;
         }
     }
     votes
 }
 
+/// Returns whether the plan does not show how many sequence numbers of the operator of `node` a step uses.
+fn has_uncertain_tx(step: &Step, node: &str) -> bool {
+    match &step.action {
+        Action::Tx(tx) => tx.signer() == Some(node),
+        // The chain may refuse the submission, so that no vote follows.
+        Action::Propose(propose) => propose.fails.is_some(),
+        _ => false,
+    }
+}
+
 /// Returns the stake of the validator of `owner` after all steps of `plan`, with its slashes for downtime.
 fn staked_tokens(plan: &Plan, owner: &str) -> u128 {
+    let reduction = power_reduction(&plan.network);
     let mut tokens = match plan.saved_plan() {
         Some(saved) => staked_tokens(saved, owner),
         None => staked_powers(plan, owner, 0)
             .first()
-            .map_or(0, |power| u128::from(*power) * tx::TOKENS_PER_POWER),
+            .map_or(0, |power| u128::from(*power) * reduction),
     };
     for (step, node, power) in plan.power_changes() {
         if owner_of_key(plan, node, step.index) != owner || matches!(step.action, Action::Upgrade(_)) {
@@ -631,7 +704,7 @@ fn staked_tokens(plan: &Plan, owner: &str) -> u128 {
         }
         tokens = match change_method(step) {
             ChangeMethod::Jail => slashing::slash_for_downtime(&plan.network, tokens),
-            _ => u128::from(power) * tx::TOKENS_PER_POWER + tokens % tx::TOKENS_PER_POWER,
+            _ => u128::from(power) * reduction + tokens % reduction,
         };
     }
     tokens
@@ -843,7 +916,7 @@ mod tests {
         let genesis: Value = serde_json::from_str(text(&rendered.nodes[0], "config/genesis.json")).unwrap();
         let balances = genesis["app_state"]["bank"]["balances"].as_array().unwrap();
         let amount = |balance: &Value| balance["coins"][0]["amount"].as_str().unwrap().parse::<u128>().unwrap();
-        assert!(balances.iter().map(amount).min() > Some(5_000_000 * tx::TOKENS_PER_POWER));
+        assert!(balances.iter().map(amount).min() > Some(5_000_000 * tx::DEFAULT_POWER_REDUCTION));
     }
 
     #[test]
@@ -893,7 +966,7 @@ mod tests {
         };
         plan.steps[0].action = membership(&all[0], ChangeMethod::Jail, 0);
         plan.steps[1].action = membership(&all[1], ChangeMethod::Unjail, 10);
-        let operator = Account::derive(plan.key_seed(), &operator("validator-1"), "cosmos").operator();
+        let operator = account(&plan, &operator("validator-1")).operator();
         let out = text_of(&plan, &all[1]);
         assert!(out.contains("MsgUnjail") && out.contains(&operator), "{out}");
         let more = text_of(&plan, &all[2]);
@@ -916,7 +989,7 @@ mod tests {
         let all = [moved, power("more", "full-0", 12), power("new", "validator-0", 7)];
         set_tx_steps(&mut plan, &all);
         plan.steps[0].action = Action::Upgrade(key_move("validator-0", "full-0"));
-        let account = |node: &str| Account::derive(plan.key_seed(), &operator(node), "cosmos").operator();
+        let account = |node: &str| account(&plan, &operator(node)).operator();
         let (more, new) = (text_of(&plan, &all[1]), text_of(&plan, &all[2]));
         assert!(more.contains("MsgDelegate") && more.contains("2000000"), "{more}");
         assert!(more.contains(&account("validator-0")), "{more}");
@@ -953,6 +1026,7 @@ mod tests {
             on_failure: OnFailure::Stop,
             expect_version: INFO.default_version.into(),
             max_unavailable: None,
+            changes: None,
         }
     }
 

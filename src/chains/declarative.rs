@@ -5,11 +5,11 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 use trialnet_chain::accounts::GENESIS_ALLOC;
 use trialnet_chain::workload::Workload;
-use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Transactions};
+use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Transactions, TxRequest};
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::{Load, Network, Plan, Version};
-use trialnet_rpc::{BatchFuture, Connection, NodeClient, QueryClient, Rpc};
+use trialnet_rpc::{BatchFuture, Connection, NodeClient, QueryClient, Rpc, RpcFuture};
 
 use crate::ethereum;
 use crate::kvstore::Kvstore;
@@ -111,6 +111,16 @@ impl Declarative {
 }
 
 impl Transactions for Declarative {
+    fn sign_request<'a>(
+        &'a self,
+        plan: &'a Plan,
+        signer: &'a str,
+        request: TxRequest<'a>,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, Vec<u8>> {
+        Self::transactions(plan).sign_request(plan, signer, request, rpc)
+    }
+
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
         Self::transactions(plan).text_tx(plan, id, text)
     }

@@ -5,13 +5,12 @@ mod tx;
 use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
-use trialnet_chain::accounts::{account_key, parse_wei};
-use trialnet_chain::keys::Purpose;
+use trialnet_chain::accounts::{derive_key, ethereum_address, key_name, operator, parse_ethereum_address, parse_wei};
 use trialnet_chain::keys::secp256k1::{Key, keccak};
 use trialnet_chain::network::network_id;
 use trialnet_chain::tx::{funded_name, sender, senders};
 use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances};
-use trialnet_chain::{Accounts, Contracts, Transactions};
+use trialnet_chain::{Accounts, Contracts, Transactions, TxRequest};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{Call, Load, Plan};
 use trialnet_rpc::{BatchFuture, EthClient, Rpc, RpcError, RpcFuture};
@@ -29,37 +28,114 @@ pub(crate) struct Signer;
 impl Transactions for Signer {
     /// Builds a transfer with `text` as its data. Its sender and recipient are accounts reserved for the step `id`.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
-        transfer(plan, id, 0, text.as_bytes())
+        let to = Some(receiver(plan, id).account());
+        transaction(plan, 0, to, text.as_bytes()).sign_transfer(&derive_key(plan, id), 1)
     }
 
     /// Sends a contract call, or a transfer with `load.size` bytes of data.
-    ///
-    /// The nonce is queried from the node instead of counted locally, because a lost transaction would leave a gap in
-    /// the nonces that blocks all later transactions.
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
-        Box::pin(async move {
-            let sender = sender(load, numbers[0]);
-            let address = account(plan, &sender).address();
-            let first = match create_client(plan, rpc).nonce(&address).await {
-                Ok(nonce) => nonce,
-                Err(error) => return vec![Err(error); numbers.len()],
-            };
-            let mut txs = Vec::new();
-            for nonce in (first..).take(numbers.len()) {
-                txs.push(match &load.call {
-                    Some(Call { contract, input }) => deploy_or_call(plan, &sender, nonce, Some(contract), input),
-                    None => transfer(plan, &sender, nonce, &vec![b'x'; load.size]),
-                });
-            }
-            rpc.send_txs(&txs).await
-        })
+        Box::pin(async move { Endpoint::of(plan, rpc).send_load(plan, load, rpc, numbers).await })
+    }
+
+    fn sign_request<'a>(
+        &'a self,
+        plan: &'a Plan,
+        signer: &'a str,
+        request: TxRequest<'a>,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, Vec<u8>> {
+        Box::pin(async move { Endpoint::of(plan, rpc).sign_request(plan, signer, request).await })
+    }
+}
+
+/// A node's JSON-RPC endpoint, and the chain for which it takes transactions.
+pub(crate) struct Endpoint {
+    pub(crate) client: EthClient,
+    pub(crate) chain_id: u64,
+}
+
+impl Endpoint {
+    fn of(plan: &Plan, rpc: &Rpc) -> Self {
+        Self {
+            client: create_client(plan, rpc),
+            chain_id: network_id(plan),
+        }
+    }
+
+    /// See [`Transactions::send_load`]. The nonce is queried from the node instead of counted locally, because a lost
+    /// transaction would leave a gap in the nonces that blocks all later transactions.
+    pub(crate) async fn send_load(
+        &self,
+        plan: &Plan,
+        load: &Load,
+        rpc: &Rpc,
+        numbers: &[u64],
+    ) -> Vec<Result<String, RpcError>> {
+        let sender = sender(load, numbers[0]);
+        let key = derive_key(plan, &sender);
+        let first = match self.client.nonce(&key.address()).await {
+            Ok(nonce) => nonce,
+            Err(error) => return vec![Err(error); numbers.len()],
+        };
+        let (to, data) = match &load.call {
+            Some(Call { contract, input }) => (contract_of(plan, contract), hex::decode(input).unwrap_or_default()),
+            None => (receiver(plan, &sender).account(), vec![b'x'; load.size]),
+        };
+        let mut txs = Vec::new();
+        for nonce in (first..).take(numbers.len()) {
+            let tx = self.transaction(plan, nonce, Some(to), &data);
+            txs.push(match load.call {
+                Some(_) => tx.sign_contract_tx(&key),
+                None => tx.sign_transfer(&key, 1),
+            });
+        }
+        rpc.send_txs(&txs).await
+    }
+
+    /// See [`Transactions::sign_request`]. A sender must be able to pay its whole offer, and a scenario's account may
+    /// be poor, so the offer follows the node's estimates.
+    pub(crate) async fn sign_request(
+        &self,
+        plan: &Plan,
+        signer: &str,
+        request: TxRequest<'_>,
+    ) -> Result<Vec<u8>, RpcError> {
+        let (to, value, data) = match request {
+            TxRequest::Payment { to, amount } => (Some(to), parse_wei(amount).unwrap_or(0), ""),
+            TxRequest::Contract { to, data } => (to, 0, data),
+        };
+        let recipient = to.map(parse_ethereum_address).transpose().map_err(|help| {
+            RpcError::invalid_response(format!("invalid address \"{}\"; {help}", to.unwrap_or_default()))
+        })?;
+        let key = derive_key(plan, signer);
+        let call = json!({
+            "from": format!("0x{}", key.address()), "to": to, "value": format!("{value:#x}"), "data": format!("0x{data}"),
+        });
+        let estimate = match self.client.quantity("eth_estimateGas", json!([call])).await {
+            Ok(gas) => u64::try_from(gas).ok(),
+            // The transaction is sent anyway, because the step may expect its failure.
+            Err(RpcError::Refused { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        let price = self.client.quantity("eth_gasPrice", json!([])).await?;
+        let nonce = self.client.nonce(&key.address()).await?;
+        let data = hex::decode(data).unwrap_or_default();
+        let tx = self.transaction(plan, nonce, recipient, &data);
+        Ok(tx.sign_at_market(&key, estimate, price, value))
+    }
+
+    fn transaction<'a>(&self, plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]) -> Transaction<'a> {
+        Transaction {
+            chain_id: self.chain_id,
+            ..transaction(plan, nonce, to, data)
+        }
     }
 }
 
 impl Bank for Signer {
     fn sign_transfer(&self, plan: &Plan, sender: &str, nonce: u64, amount: u64, size: usize) -> SignedTransfer {
         let to = Some(receiver(plan, sender).account());
-        let bytes = transaction(plan, nonce, to, &vec![b'x'; size]).sign_transfer(&account(plan, sender), amount);
+        let bytes = transaction(plan, nonce, to, &vec![b'x'; size]).sign_transfer(&derive_key(plan, sender), amount);
         SignedTransfer {
             hash: hex::encode_upper(keccak(&bytes)),
             stated_fee: 0,
@@ -76,7 +152,7 @@ impl Bank for Signer {
     ) -> RpcFuture<'a, TransferBalances> {
         Box::pin(async move {
             Ok(TransferBalances {
-                sender: read_balance(plan, rpc, account(plan, sender), height).await?,
+                sender: read_balance(plan, rpc, derive_key(plan, sender), height).await?,
                 recipient: read_balance(plan, rpc, receiver(plan, sender), height).await?,
             })
         })
@@ -108,7 +184,8 @@ fn create_client(plan: &Plan, rpc: &Rpc) -> EthClient {
 impl Contracts for Signer {
     /// Builds a contract deployment or call, signed by an account that only the step `id` uses.
     fn contract_tx(&self, plan: &Plan, id: &str, of: Option<&str>, data: &str) -> Vec<u8> {
-        deploy_or_call(plan, id, 0, of, data)
+        let to = of.map(|step| contract_of(plan, step));
+        transaction(plan, 0, to, &hex::decode(data).unwrap_or_default()).sign_contract_tx(&derive_key(plan, id))
     }
 }
 
@@ -121,31 +198,24 @@ pub(crate) fn genesis_alloc(plan: &Plan) -> Value {
         .collect()
 }
 
-/// Returns the key of the account that is derived from `name`, such as the ID of a `tx` step.
-fn account(plan: &Plan, name: &str) -> Key {
-    Key::derive(plan.key_seed(), Purpose::Account, &funded_name(plan, name))
-}
-
-/// Returns the addresses that the `tx` and `load` steps send from.
+/// Returns the addresses that steps may send from: those of the `tx` and `load` steps, and of the nodes' operators.
 pub(crate) fn sender_addresses(plan: &Plan) -> impl Iterator<Item = String> {
     let plan = plan.genesis_plan();
-    senders(plan).into_iter().map(|name| account(plan, &name).address())
+    let mut names = senders(plan);
+    if plan.network.overrides.has_mnemonics {
+        names.extend(plan.network.nodes.iter().map(|node| operator(&node.name)));
+    }
+    names.into_iter().map(|name| derive_key(plan, &name).address())
 }
 
 /// Returns the key of the account that receives all transfers from the account `from`.
 pub(crate) fn receiver(plan: &Plan, from: &str) -> Key {
-    account(plan, &format!("to {}", funded_name(plan, from)))
+    derive_key(plan, &format!("to {}", funded_name(plan, from)))
 }
 
-/// Builds a transaction from the account `from`. If `of` is `None`, it deploys the hex code `data`. Otherwise it calls
-/// the contract that the step `of` deployed, with the hex input `data`.
-fn deploy_or_call(plan: &Plan, from: &str, nonce: u64, of: Option<&str>, data: &str) -> Vec<u8> {
-    let to = of.map(|step| tx::contract_address(&account(plan, step).account()));
-    transaction(plan, nonce, to, &hex::decode(data).unwrap_or_default()).sign_contract_tx(&account(plan, from))
-}
-
-fn transfer(plan: &Plan, from: &str, nonce: u64, data: &[u8]) -> Vec<u8> {
-    transaction(plan, nonce, Some(receiver(plan, from).account()), data).sign_transfer(&account(plan, from), 1)
+/// Returns the address of the contract that the step `id` deploys from its own account.
+fn contract_of(plan: &Plan, id: &str) -> [u8; 20] {
+    tx::contract_address(&derive_key(plan, id).account())
 }
 
 fn transaction<'a>(plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]) -> Transaction<'a> {
@@ -162,7 +232,12 @@ fn transaction<'a>(plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]
 /// Returns the address and the balance in wei of each of the scenario's accounts.
 pub(crate) fn account_balances(plan: &Plan) -> impl Iterator<Item = (String, u128)> {
     let accounts = plan.network.overrides.accounts.iter();
-    accounts.map(|(name, amount)| (account_key(plan, name).address(), parse_wei(amount).unwrap_or(BALANCE)))
+    accounts.map(|(name, amount)| (declared_address(plan, name), parse_wei(amount).unwrap_or(BALANCE)))
+}
+
+/// Returns the address of the scenario's account `name`, in lower-case hex.
+fn declared_address(plan: &Plan, name: &str) -> String {
+    hex::encode(ethereum_address(plan, &key_name(name)))
 }
 
 impl Accounts for Signer {
@@ -171,6 +246,6 @@ impl Accounts for Signer {
     }
 
     fn address(&self, plan: &Plan, name: &str) -> String {
-        format!("0x{}", account_key(plan, name).address())
+        format!("0x{}", declared_address(plan, name))
     }
 }

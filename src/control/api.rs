@@ -150,6 +150,10 @@ pub struct Account {
     pub address: String,
     /// The balance in the genesis, as written in the scenario.
     pub balance: String,
+    /// The words from which a wallet derives the key. This and the keys are empty for an account that is only an
+    /// address.
+    #[serde(default)]
+    pub mnemonic: String,
     /// The secp256k1 private key: 32 bytes in hex.
     pub private_key: String,
     /// The compressed public key: 33 bytes in hex.

@@ -47,10 +47,10 @@ impl Environment {
         self.outputs.insert(id, output);
     }
 
-    /// Returns the network's template variables, with the addresses that nodes use, and the output of finished `run`
+    /// Returns the network's template variables, with the addresses that nodes use, and the results of finished
     /// steps as `steps`.
     pub(crate) fn variables(&self, network: &Network) -> Variables {
-        self.add_networks(network.variables_at(&network.addresses(), None), false)
+        self.add_networks(network, network.variables_at(&network.addresses(), None), false)
     }
 
     /// Returns [`Self::variables`] for each of these nodes and services. Those of a node include `node`.
@@ -59,16 +59,18 @@ impl Environment {
         names.iter().map(|name| shared.clone().with_node(name)).collect()
     }
 
-    /// Returns `variables` with `networks`, and with the output of all networks' `run` steps as `steps`.
-    pub(crate) fn add_networks(&self, variables: Variables, on_host: bool) -> Variables {
+    /// Returns `variables` with `networks`, and with the results of all networks' steps as `steps`.
+    pub(crate) fn add_networks(&self, own: &Network, variables: Variables, on_host: bool) -> Variables {
         let mut outputs = self.outputs.to_map();
+        let mut results = own.results.named();
         let mut networks = Vec::new();
         for published in self.coordinator.networks() {
             outputs.extend(published.outputs.to_map());
+            results.extend(published.network.results.named());
             let addresses = external_addresses(&published.network, on_host);
             networks.push((published.name, published.network.variables_at(&addresses, None)));
         }
-        variables.with_step_outputs(&outputs).with_networks(networks)
+        variables.with_step_outputs(&outputs).with_step_results(&results).with_networks(networks)
     }
 
     /// Returns the environment variables that describe all networks to a command on the host or in a node.
@@ -137,8 +139,10 @@ fn export_network(
     let accounts = trialnet_chain::describe_accounts(network.chain, &network.plan);
     for account in accounts.as_array().into_iter().flatten() {
         let text = |field: &str| account[field].as_str().unwrap_or_default().to_owned();
-        for field in ["address", "private_key"] {
-            set(&format!("account-{}-{field}", text("name")), text(field));
+        for field in ["address", "private_key", "mnemonic"] {
+            if !text(field).is_empty() {
+                set(&format!("account-{}-{field}", text("name")), text(field));
+            }
         }
     }
     for (name, node) in &addresses.nodes {

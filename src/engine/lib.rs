@@ -36,6 +36,7 @@ mod outputs;
 mod prepare;
 mod probe;
 mod publish;
+mod results;
 mod saved_state;
 mod state_dir;
 mod steps;

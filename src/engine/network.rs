@@ -26,6 +26,7 @@ use crate::faults::FaultController;
 use crate::logs::{Logs, record_assertions};
 use crate::prepare::{Prepared, RenderInputs};
 use crate::probe::{ActiveRules, Prober, ServiceProbe};
+use crate::results::StepResults;
 use crate::tx_tracker::TxTracker;
 
 /// The timeout of the engine's own RPC requests.
@@ -45,6 +46,7 @@ pub(crate) struct Network {
     pub(crate) faults: Arc<FaultController>,
     pub(crate) logs: Arc<Logs>,
     pub(crate) txs: Arc<TxTracker>,
+    pub(crate) results: Arc<StepResults>,
     pub(crate) clock: Clock,
     /// Cancelled when the network is about to be removed.
     pub(crate) over: CancellationToken,
@@ -120,6 +122,7 @@ impl Network {
             rpc,
             logs: Arc::new(logs),
             txs: Arc::default(),
+            results: Arc::default(),
             clock,
             over,
         })
@@ -199,6 +202,12 @@ impl Network {
             self.logs.mark_action();
         }
         self.engine.record(Record::Step { step, state });
+    }
+
+    /// Records the result of the step with this index and ID, and makes it available to later templates.
+    pub(crate) fn record_result(&self, step: usize, id: &str, result: serde_json::Value) {
+        self.results.insert(id, result.clone());
+        self.engine.record(Record::StepResult { step, result });
     }
 
     /// Waits until the judge has decided the result of a step. Returns `false` if the step has failed.

@@ -33,7 +33,7 @@ pub(crate) fn describe_setup(network: &Network, is_saved: impl Fn(&str) -> bool)
     // Otherwise the manifest would grow with each session. Later runs read only the genesis and these steps.
     if let Some(saved) = plan.saved_from.as_mut()
         && saved.power_changes().next().is_none()
-        && saved.proposals().next().is_none()
+        && saved.proposers().next().is_none()
         && let Some(earlier) = saved.saved_from.take()
     {
         *saved = earlier;

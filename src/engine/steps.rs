@@ -12,8 +12,12 @@ pub(crate) mod inputs;
 mod leader;
 mod load;
 mod membership;
+mod messages;
 mod objects;
+mod propose;
 mod readings;
+mod rejection;
+mod release;
 mod repeat;
 mod revisions;
 mod run;
@@ -52,8 +56,11 @@ use self::governance::inject_halt;
 use self::leader::resolve_targets;
 pub(crate) use self::load::{Loads, wait_for_load_end};
 use self::membership::ValidatorSet;
+use self::messages::MessageEncoder;
 use self::objects::Objects;
-use self::readings::start_polling;
+use self::propose::propose;
+use self::readings::{record_kept_value, start_polling};
+use self::release::upgrade_with_release_note;
 pub(crate) use self::readings::start_scraping;
 use self::repeat::RepeatedFaults;
 use self::revisions::Revisions;
@@ -64,7 +71,7 @@ use self::snapshots::snapshot;
 use self::state_sync::state_sync_specs;
 use self::triggers::{TriggerWait, release_held_sync};
 use self::twins::expect_refusals;
-use self::txs::{Transactions, poll_for_expectation};
+use self::txs::{Transactions, poll_for_expectation, wait_for_read_results};
 use self::upgrade::Upgrades;
 use crate::backend::KubeNodeDisruption;
 use crate::before_stop::read_before_stop;
@@ -100,6 +107,7 @@ pub(crate) struct StepRunner {
     commands: Arc<Commands>,
     environment: Arc<Environment>,
     loads: Arc<Loads>,
+    messages: Arc<MessageEncoder>,
     objects: Arc<Objects>,
     repeated_faults: Arc<RepeatedFaults>,
     services: Arc<Services>,
@@ -119,8 +127,10 @@ impl StepRunner {
         let revisions = Arc::new(Revisions::default());
         let keys = network.prepared.rendered.keys.clone();
         let validators = Arc::new(ValidatorSet::new(keys, Arc::clone(&revisions)));
+        let messages = Arc::new(MessageEncoder::new(Arc::clone(&environment), Arc::clone(&revisions)));
         let transactions = Transactions::new(
             Arc::clone(&environment),
+            Arc::clone(&messages),
             Arc::clone(&revisions),
             Arc::clone(&validators),
         );
@@ -136,6 +146,7 @@ impl StepRunner {
             upgrades: Arc::new(Upgrades::new(revisions, Arc::clone(&validators))),
             environment,
             loads,
+            messages,
             validators,
         }
     }
@@ -240,6 +251,7 @@ impl StepRunner {
                 return self.fail_step(step, failure);
             }
             passed = Box::pin(self.expect(step.index, expect)).await;
+            record_kept_value(&self.network, step.index);
         } else if let Err(failure) = Box::pin(self.act(step)).await {
             if let Action::Tx(tx) = &step.action
                 && failure.is_infra()
@@ -274,6 +286,7 @@ impl StepRunner {
     }
 
     async fn wait_for_condition(&self, step: &Step) -> Result<(), StepFailure> {
+        Box::pin(wait_for_read_results(&self.network, &self.environment, step)).await?;
         let Some(when) = &step.when else { return Ok(()) };
         self.network.record_step(step.index, StepState::Waiting);
         match when.clone() {
@@ -351,7 +364,10 @@ impl StepRunner {
             Action::Wait(duration) => tokio::time::sleep(duration.duration()).await,
             Action::Load(load) => self.loads.run(network, load).await,
             Action::Run(run) => Box::pin(self.commands.run_command(network, step, run)).await?,
-            Action::Tx(tx) => self.transactions.submit_tx(network, tx).await?,
+            Action::Tx(tx) => Box::pin(self.transactions.submit_tx(network, step.index, tx)).await?,
+            Action::Propose(proposal) => {
+                Box::pin(propose(network, &self.environment, &self.messages, step.index, proposal)).await?;
+            }
             Action::Join { .. } | Action::Expect(_) => {}
             Action::Evict { nodes, drain } => {
                 for node in nodes {
@@ -367,7 +383,10 @@ impl StepRunner {
                     .await
                     .map_err(|error| StepFailure::infra(InfraCode::FaultFailed, expected, error))?;
             }
-            Action::Upgrade(upgrade) => self.upgrades.upgrade(network, upgrade).await?,
+            Action::Upgrade(upgrade) => {
+                let upgrading = Box::pin(self.upgrades.upgrade(network, upgrade));
+                Box::pin(upgrade_with_release_note(network, upgrade, upgrading)).await?;
+            }
             Action::Membership(membership) => self.validators.change_membership(network, membership).await?,
         }
         Ok(())

@@ -128,6 +128,12 @@ pub(crate) async fn send_and_detect_hang<E>(
     }
 }
 
+/// Returns the validator's transaction `bytes` with another sequence number, if a node's `error` demands one.
+pub(crate) fn correct_sequence(network: &Network, bytes: &[u8], error: &RpcError) -> Option<Vec<u8>> {
+    let transactions = network.chain.capabilities().transactions?;
+    transactions.correct_sequence(&network.plan, bytes, error)
+}
+
 /// Calls `send`, which builds and sends a transaction, and returns the transaction's hash. While that fails on a node
 /// that is catching up, calls it again, for up to `timeouts.settle`: CometBFT closes its mempool until it has left
 /// block sync, and the accounts and validators that such a node reports are outdated.

@@ -8,7 +8,7 @@ use trialnet_model::verdict::{
     CheckReport, FaultReport, FinalityReport, Finding, ObligationState, OverlapReport, Report, StepEnd, StepReport,
     Verdict,
 };
-use trialnet_model::{Action, Condition, Ms, STORED_FORMAT, Step};
+use trialnet_model::{Action, Condition, Ms, STORED_FORMAT, Step, abbreviate};
 
 use crate::Judge;
 use crate::draft::DraftFinding;
@@ -110,6 +110,12 @@ impl Judge {
                 observed = describe_verification(tracked);
             }
         }
+        let result = result_of(view, step);
+        if observed.is_empty()
+            && let Some(error) = result.and_then(|result| result["error"].as_str())
+        {
+            observed = abbreviate(error);
+        }
         let decided = self.checks.expectations.decided_at(step.index);
         StepReport {
             index: step.index,
@@ -119,7 +125,16 @@ impl Judge {
             ended_ms: track.ended().or(decided).map(|at| view.run.since_ready(at)),
             observed,
             overlap: overlap_report(view, step),
+            result: result.cloned(),
         }
+    }
+}
+
+/// Returns the result of a step or, for `expect.tx`, that of its transaction.
+fn result_of<'a>(view: &'a View, step: &Step) -> Option<&'a serde_json::Value> {
+    match view.run.expectation(step.index).map(|expect| &expect.condition) {
+        Some(Condition::Tx { of }) => view.results.get(&view.run.plan().find_tx(of)?.0.index),
+        _ => view.results.get(&step.index),
     }
 }
 

@@ -85,6 +85,8 @@ pub struct View {
     pub(crate) memberships: Memberships,
     pub(crate) scopes: FaultScopes,
     pub(crate) upgrades: Upgrades,
+    /// The result of each step that has one, by step index.
+    pub(crate) results: std::collections::BTreeMap<usize, serde_json::Value>,
     pub(crate) inputs: Inputs,
     pub(crate) logs: Logs,
     pub(crate) txs: Txs,
@@ -114,6 +116,7 @@ impl View {
             memberships: Memberships::default(),
             scopes: FaultScopes::default(),
             upgrades: Upgrades::default(),
+            results: std::collections::BTreeMap::new(),
             inputs: Inputs::default(),
             logs: Logs::default(),
             txs: Txs::default(),

@@ -5,6 +5,7 @@ pub mod command;
 pub mod data;
 pub(crate) mod expect;
 pub mod explore;
+pub mod governance;
 pub mod ibc;
 pub mod inputs;
 pub(crate) mod keys;
@@ -212,6 +213,15 @@ impl Plan {
     pub fn step_at(&self, index: usize) -> Option<&Step> {
         let position = self.steps.binary_search_by_key(&index, |step| step.index).ok()?;
         Some(&self.steps[position])
+    }
+
+    /// Returns the `tx` step with this ID, and its transaction.
+    #[must_use]
+    pub fn find_tx(&self, id: &str) -> Option<(&Step, &crate::Tx)> {
+        self.steps.iter().find_map(|step| match &step.action {
+            Action::Tx(tx) if tx.id == id => Some((step, tx)),
+            _ => None,
+        })
     }
 
     /// Returns the steps with a lower index than `index`.

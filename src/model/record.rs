@@ -13,6 +13,7 @@ pub mod load;
 pub mod oom;
 pub mod process;
 pub mod reading;
+pub mod release;
 pub mod traffic;
 pub mod tx;
 pub mod workload;
@@ -458,6 +459,20 @@ pub enum Record {
         /// What happened to the transaction.
         event: TxEvent,
     },
+    /// A step has a result, which later templates read as `steps.ID`. It replaces an earlier one.
+    StepResult {
+        /// The step's index in the plan.
+        step: usize,
+        /// The result, as a table.
+        result: serde_json::Value,
+    },
+    /// An upgrade has passed its last health check, and the engine has compared the chain before and after it.
+    Release {
+        /// The ID of the `upgrade` step.
+        id: String,
+        /// What the upgrade has changed.
+        note: Box<release::ReleaseNote>,
+    },
     /// A node's answer to the query of an `expect.balances` step: the sum of all balances, and the total supply.
     Balances {
         /// The index of the `expect.balances` step in the plan.
@@ -676,6 +691,8 @@ impl Record {
             | Self::Membership { .. }
             | Self::Proposal { .. }
             | Self::Tx { .. }
+            | Self::StepResult { .. }
+            | Self::Release { .. }
             | Self::Balances { .. }
             | Self::Condition { .. }
             | Self::Reading { .. }

@@ -259,6 +259,10 @@ pub struct StepReport {
     /// fell inside the outage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<OverlapReport>,
+    /// The result of a transaction, a proposal or a kept query, as later templates read it. An `expect.tx` step has
+    /// that of its transaction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<serde_json::Value>,
 }
 
 /// The part of a step that fell inside faults whose end the scenario does not choose.
@@ -331,6 +335,9 @@ pub struct UpgradeReport {
     pub to: String,
     /// The nodes in upgrade order; a node that was rolled back appears again.
     pub nodes: Vec<MoveReport>,
+    /// What the upgrade has changed; `None` unless it has passed, and is at a height or has `changes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<crate::record::release::ReleaseNote>,
 }
 
 /// The timeline of one node's version change, in milliseconds since the network became ready.

@@ -6,7 +6,8 @@ use trialnet_model::plan::command::Place;
 use trialnet_model::plan::membership::ChangeMethod;
 use trialnet_model::plan::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
-use trialnet_model::{
+use trialnet_model::plan::governance::Propose;
+use trialnet_model::{Tx, 
     Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Network, NodeName, OnRestart, Plan, Snapshot,
     StartCondition, Step, Targets, TxBody, Window, count,
 };
@@ -65,6 +66,51 @@ pub fn describe_when(when: &StartCondition) -> String {
     }
 }
 
+fn describe_tx(tx: &Tx) -> String {
+    let node = &tx.node;
+    match &tx.body {
+        TxBody::Raw(text) => format!("send `{}` to {node}", ellipsize(text, 40)),
+        TxBody::Power { validator, power: 0 } => format!("remove validator {validator} with a transaction to {node}"),
+        TxBody::Power { validator, power } => {
+            format!("give {validator} voting power {power} with a transaction to {node}")
+        }
+        TxBody::Transfer(transfer) => format!(
+            "transfer {}{} from {} to {}/{}",
+            transfer.amount, transfer.denom, transfer.from, transfer.network, transfer.to
+        ),
+        TxBody::Payment { to, amount } => format!("pay {amount}{} to {to}", prefixed(" from ", tx.from.as_ref())),
+        TxBody::Messages(messages) => format!("send {} from {}", name_messages(&messages.template), messages.from),
+        TxBody::Code(code) => format!("deploy a contract of {} bytes through {node}", code.len() / 2),
+        TxBody::Call(Call { contract, input: _ }) => format!("call the contract of step {contract} through {node}"),
+    }
+}
+
+/// Describes a proposal: `propose staking.max_validators = 150`, or `propose MsgSetSendEnabled`.
+fn describe_proposal(propose: &Propose) -> String {
+    let mut parts = Vec::from_iter(propose.message.as_ref().map(name_messages));
+    let mut pending = Vec::from_iter(propose.params.iter().map(|params| (String::new(), params)));
+    while let Some((path, value)) = pending.pop() {
+        match value.as_object() {
+            Some(table) => pending.extend(table.iter().rev().map(|(key, inner)| (format!("{path}.{key}"), inner))),
+            None => parts.push(format!("{} = {}", path.trim_prefix('.'), ellipsize(&value.to_string(), 40))),
+        }
+    }
+    format!("propose {}", parts.join(", "))
+}
+
+/// Names the types of the messages in a template without their packages, such as `MsgSend`.
+fn name_messages(template: &serde_json::Value) -> String {
+    let list = template.as_array().map_or(std::slice::from_ref(template), Vec::as_slice);
+    let names: Vec<&str> = (list.iter())
+        .filter_map(|message| message["@type"].as_str()?.rsplit('.').next())
+        .collect();
+    if names.is_empty() { "a message".to_owned() } else { names.join(", ") }
+}
+
+fn describe_failure(fails: Option<&str>) -> String {
+    fails.map_or_default(|text| format!(", which fails with \"{}\"", ellipsize(text, 40)))
+}
+
 /// Describes a step's action briefly, in terms close to the scenario language.
 #[must_use]
 pub fn describe_action(action: &Action) -> String {
@@ -102,25 +148,8 @@ pub fn describe_action(action: &Action) -> String {
             )
         }
         Action::Resource(check) => format!("expect that {}", ellipsize(&check.to_string(), 2 * NAMES_WIDTH)),
-        Action::Tx(tx) => match &tx.body {
-            TxBody::Raw(text) => format!("send `{}` to {}", ellipsize(text, 40), tx.node),
-            TxBody::Power { validator, power: 0 } => {
-                format!("remove validator {validator} with a transaction to {}", tx.node)
-            }
-            TxBody::Power { validator, power } => format!(
-                "give {validator} voting power {power} with a transaction to {}",
-                tx.node
-            ),
-            TxBody::Transfer(transfer) => format!(
-                "transfer {}{} from {} to {}/{}",
-                transfer.amount, transfer.denom, transfer.from, transfer.network, transfer.to
-            ),
-            TxBody::Messages(messages) => format!("send a message from {} to {}", messages.from, tx.node),
-            TxBody::Code(code) => format!("deploy a contract of {} bytes through {}", code.len() / 2, tx.node),
-            TxBody::Call(Call { contract, input: _ }) => {
-                format!("call the contract of step {contract} through {}", tx.node)
-            }
-        },
+        Action::Tx(tx) => describe_tx(tx) + &describe_failure(tx.fails.as_deref()),
+        Action::Propose(propose) => describe_proposal(propose) + &describe_failure(propose.fails.as_deref()),
         Action::Join { id, within } => format!("wait up to {within} for background step {id} to end"),
         Action::Evict { nodes, drain } => {
             let action = if *drain {

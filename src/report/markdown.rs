@@ -1,4 +1,9 @@
-//! The verdicts of several runs as a Markdown table, for the summary of a CI job.
+//! The verdicts of several runs as a Markdown table, and their release notes, for the summary of a CI job.
+
+use trialnet_model::Ms;
+use trialnet_model::duration::format_seconds;
+use trialnet_model::record::release::{ReleaseNote, ReleasedBinary};
+use trialnet_model::verdict::UpgradeReport;
 
 use crate::finding;
 use crate::suite::{RunResult, Status, Suite};
@@ -31,9 +36,59 @@ pub fn row(result: &RunResult) -> String {
     )
 }
 
-/// Returns the lines for the runs of a suite that have no result, each with its reason and its newline.
+/// Returns what follows the last [`row`]: the rows of the runs without a result, and then the release notes.
 #[must_use]
-pub fn rows_without_result(suite: &Suite) -> String {
+pub fn ending(suite: &Suite) -> String {
+    let mut parts = vec![rows_without_result(suite)];
+    for result in &suite.results {
+        let report = &result.last.report;
+        for upgrade in report.networks.values().chain([report]).flat_map(|network| &network.upgrades) {
+            if let Some(note) = &upgrade.release {
+                let (id, scenario) = (as_code(&upgrade.id), as_code(&report.scenario));
+                parts.push(format!("\n### Upgrade {id} in {scenario}: {}\n", result.describe_verdict()));
+                parts.push(format_release(upgrade, note));
+            }
+        }
+    }
+    parts.concat()
+}
+
+fn format_release(upgrade: &UpgradeReport, note: &ReleaseNote) -> String {
+    let mut lines = vec![
+        String::new(),
+        format!("- Old binary: {}", format_binary(&note.old)),
+        format!("- New binary: {}", format_binary(&note.new)),
+    ];
+    lines.extend(note.height.map(|height| format!("- Upgrade height: {height}")));
+    lines.push(format!("- Downtime: {}", format_seconds(note.downtime)));
+    let slowest = upgrade.nodes.iter().filter_map(|node| node.migration_ms).max();
+    lines.extend(slowest.map(|time| format!("- Migration on the slowest node: {}", format_seconds(Ms(time)))));
+    match &note.changes {
+        None => {}
+        Some(Err(reason)) => lines.push(format!("- Changes: unknown, because of {}", as_code(reason))),
+        Some(Ok(changes)) if changes.is_empty() => lines.push("- No module version and no parameter changed.".to_owned()),
+        Some(Ok(changes)) => {
+            lines.push("\n| module version or parameter | before | after |\n|---|---|---|".to_owned());
+            for change in changes {
+                let [old, new] = [&change.old, &change.new].map(|value| value.as_deref().map_or("none".to_owned(), as_code));
+                lines.push(format!("| {} | {old} | {new} |", as_code(&change.name)));
+            }
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+fn format_binary(binary: &ReleasedBinary) -> String {
+    let mut parts = vec![as_code(&binary.version)];
+    if !binary.reported.is_empty() {
+        parts.push(format!("version {}", as_code(&binary.reported)));
+    }
+    parts.extend(binary.checksums.iter().map(|checksum| format!("SHA-256 {}", as_code(checksum))));
+    parts.join(", ")
+}
+
+/// Returns the lines for the runs of a suite that have no result, each with its reason and its newline.
+fn rows_without_result(suite: &Suite) -> String {
     let mut rows = Vec::new();
     for run in &suite.not_run {
         let error = run.error.as_deref().map(as_code).unwrap_or_default();

@@ -1,5 +1,8 @@
 //! CometBFT's RPC protocol (0.37 and later), which the devnode also implements.
 
+mod events;
+mod evm;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -12,7 +15,7 @@ use trialnet_model::series::BuiltinSeries;
 use crate::json::{Number, Response, check_count, check_height, from_json, normalize_hex, request, truncate};
 use crate::{
     AppState, BatchFuture, BlockTxs, CometOptions, Committed, Connection, DoubleSign, Leader, MAX_BODY, Misbehavior,
-    NodeClient, Participants, Peers, Protocol, RpcError, RpcFuture, Status, Validator, ValidatorSet,
+    NodeClient, Participants, Peers, Protocol, RpcError, RpcFuture, Status, TxDetails, Validator, ValidatorSet,
 };
 
 /// The maximum size of a `/status` response in bytes. It is below [`MAX_BODY`] because status is polled very often.
@@ -331,6 +334,9 @@ impl NodeClient for CometClient {
     }
 
     fn send_txs<'a>(&'a self, txs: &'a [Vec<u8>]) -> BatchFuture<'a> {
+        if let Some(evm) = txs.first().and_then(|tx| self.evm_for_tx(tx)) {
+            return Box::pin(evm::send_txs(evm, txs));
+        }
         let params = txs.iter().map(|tx| json!({ "tx": BASE64.encode(tx) })).collect();
         Box::pin(async move {
             let results = self
@@ -344,8 +350,14 @@ impl NodeClient for CometClient {
     fn block_txs(&self, height: u64) -> RpcFuture<'_, BlockTxs> {
         Box::pin(async move {
             let BlockResult { block } = self.stream("block", ("height", height.to_string())).await?;
+            let mut txs: Vec<String> = block.data.txs.into_iter().map(|tx| tx.0).collect();
+            if !txs.is_empty() && self.evm().is_some() {
+                for (hash, result) in txs.iter_mut().zip(self.read_evm_results(height).await?) {
+                    *hash = result.hash.unwrap_or_else(|| hash.clone());
+                }
+            }
             Ok(BlockTxs {
-                txs: block.data.txs.into_iter().map(|tx| tx.0).collect(),
+                txs,
                 ..BlockTxs::default()
             })
         })
@@ -353,6 +365,10 @@ impl NodeClient for CometClient {
 
     fn tx_results<'a>(&'a self, height: u64, _block: &'a BlockTxs) -> RpcFuture<'a, Vec<bool>> {
         Box::pin(async move {
+            if self.evm().is_some() {
+                let results = self.read_evm_results(height).await?;
+                return Ok(results.iter().map(|result| result.has_succeeded).collect());
+            }
             let result: TxsResults = self.stream("block_results", ("height", height.to_string())).await?;
             check_height("the results of block", height, result.height.0)?;
             Ok(result.txs_results.iter().map(|result| result.code.0 == 0).collect())
@@ -361,6 +377,9 @@ impl NodeClient for CometClient {
 
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
+            if let Some((evm, hash)) = self.evm_for_hash(hash) {
+                return evm.tx(hash).await;
+            }
             match self.stream("tx", ("hash", format!("0x{hash}"))).await {
                 Ok(TxResult { height: Number(0), .. }) => Ok(None),
                 Ok(TxResult { height, tx_result }) => Ok(Some(Committed {
@@ -372,6 +391,16 @@ impl NodeClient for CometClient {
                 Err(RpcError::Refused { message, .. }) if message.contains("not found") => Ok(None),
                 Err(error) => Err(error),
             }
+        })
+    }
+
+    fn tx_details<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, TxDetails> {
+        Box::pin(async move {
+            if let Some((evm, hash)) = self.evm_for_hash(hash) {
+                return evm.tx_details(hash).await;
+            }
+            let found: events::FoundTx = self.stream("tx", ("hash", format!("0x{hash}"))).await?;
+            Ok(found.tx_result.into_details())
         })
     }
 

@@ -13,7 +13,7 @@ use trialnet_model::series::BuiltinSeries;
 use crate::json::{MAX_NUMBER, check_height, normalize_hex, parse_responses, parse_result, quote, request, truncate};
 use crate::{
     BatchFuture, BlockTxs, Committed, Connection, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Participants,
-    Peers, Protocol, RpcError, RpcFuture, Status, Validator, ValidatorSet,
+    Peers, Protocol, RpcError, RpcFuture, Status, TxDetails, Validator, ValidatorSet,
 };
 
 /// The maximum number of calls per batch, which keeps responses small.
@@ -51,6 +51,28 @@ impl EthClient {
     pub async fn nonce(&self, account: &str) -> Result<u64, RpcError> {
         let params = json!([format!("0x{account}"), "pending"]);
         Ok(self.call::<Quantity>("eth_getTransactionCount", params).await?.0)
+    }
+
+    /// Sends one JSON-RPC call whose result is a quantity, such as `eth_gasPrice`.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn quantity(&self, method: &str, params: Value) -> Result<u128, RpcError> {
+        Ok(self.call::<Amount>(method, params).await?.0)
+    }
+
+    /// Returns the reason for which the transaction `hash` has failed. A receipt has none, so this repeats the call on
+    /// the state before its block.
+    async fn explain_failure(&self, hash: &str, height: u64) -> Result<String, RpcError> {
+        let tx: Value = self.call("eth_getTransactionByHash", json!([format!("0x{hash}")])).await?;
+        let call = json!({
+            "from": tx["from"], "to": tx["to"], "gas": tx["gas"], "value": tx["value"], "data": tx["input"],
+        });
+        match self.call::<Value>("eth_call", json!([call, hex(height.saturating_sub(1))])).await {
+            Err(RpcError::Refused { message, .. }) => Ok(message),
+            Err(error) => Err(error),
+            Ok(_) => Ok("execution reverted".to_owned()),
+        }
     }
 
     /// Returns the total balance of these accounts (40 hex digits each) after the block at `height`.
@@ -340,6 +362,35 @@ impl NodeClient for EthClient {
             }))
         })
     }
+
+    fn tx_details<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, TxDetails> {
+        Box::pin(async move {
+            let (method, params) = get_receipt(hash);
+            let effects: Option<Effects> = self.call(method, params).await?;
+            let effects = effects.ok_or_else(|| RpcError::refused(0, format!("the node has no receipt for 0x{hash}")))?;
+            let mut details = TxDetails {
+                gas_used: effects.gas_used.0,
+                events: effects.logs.unwrap_or_default().into(),
+                contract: effects.contract_address.unwrap_or_default(),
+                error: String::new(),
+            };
+            if effects.status.0 != 1 {
+                details.error = self.explain_failure(hash, effects.block_number.0).await?;
+            }
+            Ok(details)
+        })
+    }
+}
+
+/// The parts of a receipt that become [`TxDetails`].
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Effects {
+    block_number: Quantity,
+    status: Quantity,
+    gas_used: Quantity,
+    contract_address: Option<String>,
+    logs: Option<Vec<Value>>,
 }
 
 /// Returns the JSON-RPC method and parameters that get the block at `height`, without transaction bodies.

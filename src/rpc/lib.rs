@@ -40,6 +40,8 @@ use trialnet_model::series::BuiltinSeries;
 
 /// The name of the node's port that serves Ethereum's Beacon API.
 pub const BEACON: &str = "beacon";
+/// The name of the port on which a CometBFT application serves Ethereum's JSON-RPC.
+pub const EVM: &str = "evm";
 /// The maximum number of block headers that one [`NodeClient::headers`] request returns.
 pub const MAX_HEADERS: u64 = 20;
 /// The most transactions in one [`NodeClient::send_txs`] request: CometBFT's default `max_request_batch_size`.
@@ -142,6 +144,11 @@ pub trait NodeClient: Send + Sync {
 
     /// Looks up a committed transaction by its hash. Returns `None` if the node has it in no block.
     fn tx<'a>(&'a self, hash: &'a str) -> RpcFuture<'a, Option<Committed>>;
+
+    /// Returns what the node knows about the execution of a committed transaction, beyond [`Self::tx`].
+    fn tx_details<'a>(&'a self, _hash: &'a str) -> RpcFuture<'a, TxDetails> {
+        Box::pin(async { Ok(TxDetails::default()) })
+    }
 
     /// Reads a key from the node's own copy of a key-value store. The value is empty if the key does not exist.
     fn read_key<'a>(&'a self, _key: &'a str) -> RpcFuture<'a, String> {
@@ -341,6 +348,19 @@ pub struct Committed {
     pub confirmations: u64,
     /// The application's explanation of a failure; empty if it gives none.
     pub log: String,
+}
+
+/// The effects of a committed transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TxDetails {
+    /// The gas that the transaction used; 0 on a chain without gas.
+    pub gas_used: u64,
+    /// On CometBFT, a table of attributes for each type of event. On Ethereum, the list of the receipt's logs.
+    pub events: serde_json::Value,
+    /// The address of the Ethereum contract that the transaction has deployed, with `0x`; otherwise empty.
+    pub contract: String,
+    /// The whole reason why the transaction has failed; otherwise empty.
+    pub error: String,
 }
 
 impl Committed {

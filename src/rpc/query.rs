@@ -440,6 +440,15 @@ impl NodeClient for QueryClient {
         })
     }
 
+    fn tx_details<'a>(&'a self, id: &'a str) -> RpcFuture<'a, crate::TxDetails> {
+        Box::pin(async move {
+            match &self.builtin {
+                Some(builtin) if self.queries.tx.is_none() => builtin.tx_details(&normalize_hash(id)).await,
+                _ => Ok(crate::TxDetails::default()),
+            }
+        })
+    }
+
     fn tx<'a>(&'a self, id: &'a str) -> RpcFuture<'a, Option<Committed>> {
         Box::pin(async move {
             let Some(tx) = self.look_up_tx(id).await? else {

@@ -67,6 +67,7 @@ fn is_path(key: &str, value: &str) -> bool {
             is_explicitly_relative(value)
         }
         ["params", ..] => false,
+        ["steps", "tx" | "propose", "message", .., "file"] => is_explicitly_relative(value),
         [.., "outcome", "when", "chain"] | [.., "outcome", "when", _, "chain"] => raw::Chain::is_path(value),
         ["services", _, "extends"] => raw::Chain::is_path(value),
         ["steps", "patch", ..] | ["backend", ..] => false,

@@ -167,6 +167,7 @@ impl<'a> Analyzer<'a> {
             }
             Action::Heal { .. } | Action::Start { .. } | Action::Tx(_) => self.check_state_change(index),
             Action::Expect(expect) => self.check_expectation(step, expect),
+            Action::Propose(_) => self.check_proposal(step),
             Action::Membership(membership) => {
                 if self.check_power_changes(step, membership) {
                     self.check_state_change(index);

@@ -43,6 +43,7 @@ pub(crate) use self::query::*;
 pub(crate) use self::read::*;
 pub(crate) use self::run::*;
 pub(crate) use self::service::*;
+pub(crate) use self::spelling::EXPECT_REJECTION;
 pub(crate) use self::steps::*;
 pub(crate) use self::table::*;
 pub(crate) use self::value::*;

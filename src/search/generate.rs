@@ -81,6 +81,7 @@ impl Generator {
         let mut builder = Builder::new(&self.base, seed);
         settings::add_settings(&mut builder, &self.features);
         actions::add_actions(&mut builder, &self.features);
+        settings::add_load_for_mixed_versions(&mut builder, &self.features);
         actions::add_time_for_inputs(&mut builder);
         builder.finish()
     }

@@ -176,6 +176,16 @@ impl Variables {
         self
     }
 
+    /// Returns these variables with the `results` of other steps than commands in the table `steps`, by step ID.
+    #[must_use]
+    pub fn with_step_results(mut self, results: &BTreeMap<String, Json>) -> Self {
+        let known = self.0.get("steps").and_then(Value::downcast_object_ref::<Table>);
+        let mut steps = known.cloned().unwrap_or_default();
+        steps.0.extend(results.iter().map(|(id, result)| (id.clone(), from_json(result))));
+        self.0.insert("steps".to_owned(), Value::from_object(steps));
+        self
+    }
+
     /// Returns these variables with one more for each key of the JSON object `table`.
     #[must_use]
     pub fn with_all(mut self, table: &Json) -> Self {

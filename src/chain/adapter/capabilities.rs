@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::SystemTime;
 
 use trialnet_model::definition::spec::{JobOutput, NodeSpec};
 use trialnet_model::definition::{Definition, Job};
@@ -12,8 +13,9 @@ use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::plan::upgrade::Proposal;
 use trialnet_model::random::SeededRng;
 use trialnet_model::record::Record;
+use trialnet_model::record::release::ModuleSettings;
 use trialnet_model::{KeySeed, Load, Ms, Network, NodeName, Plan};
-use trialnet_rpc::{BatchFuture, Rpc, RpcFuture};
+use trialnet_rpc::{BatchFuture, Rpc, RpcError, RpcFuture};
 
 use crate::adapter::JobOutputs;
 use crate::config::ConfigProblem;
@@ -37,7 +39,7 @@ pub struct ChainCapabilities {
     pub membership: Option<MembershipMethod>,
     /// Jailing of validators that double-sign or miss too many blocks.
     pub jailing: Option<&'static dyn Jailing>,
-    /// Submits upgrade proposals to the chain and votes on them.
+    /// Submits proposals to the chain and votes on them.
     pub governance: Option<&'static dyn Governance>,
     /// Configures a node to start from a state snapshot instead of fetching every block.
     pub state_sync: Option<StateSync>,
@@ -203,6 +205,14 @@ pub trait Accounts: Send + Sync {
     /// A description of the valid amounts, if `amount` is not one.
     fn check_balance(&self, amount: &str) -> Result<(), &'static str>;
 
+    /// Checks an address that a scenario gives. The default takes Ethereum's format.
+    ///
+    /// # Errors
+    /// A description of the valid addresses, if `address` is not one.
+    fn check_address(&self, address: &str) -> Result<(), &'static str> {
+        crate::accounts::parse_ethereum_address(address).map(drop)
+    }
+
     /// Returns the address of the account `name`.
     fn address(&self, plan: &Plan, name: &str) -> String;
 }
@@ -238,6 +248,24 @@ pub trait Transactions: Send + Sync {
     /// sender, and `number / SENDERS` counts its earlier transactions (see [`SENDERS`](crate::SENDERS)).
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a>;
 
+    /// Signs `request` with the key that derives from `signer`, for the current state of the node behind `rpc`. An
+    /// invalid request fails with [`RpcError::invalid_response`].
+    fn sign_request<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _signer: &'a str,
+        _request: TxRequest<'a>,
+        _rpc: &'a Rpc,
+    ) -> RpcFuture<'a, Vec<u8>> {
+        Box::pin(async { Err(RpcError::unsupported("transactions from an account")) })
+    }
+
+    /// Signs a validator's transaction `tx` again, if a node's `error` shows that the scenario's own transactions have
+    /// used its sequence number.
+    fn correct_sequence(&self, _plan: &Plan, _tx: &[u8], _error: &RpcError) -> Option<Vec<u8>> {
+        None
+    }
+
     /// Returns `plan` with the fees that the node behind `rpc` requires now. Transactions are built from the result.
     fn with_current_fees<'a>(&'a self, plan: &'a Plan, _rpc: &'a Rpc) -> RpcFuture<'a, Cow<'a, Plan>> {
         Box::pin(async move { Ok(Cow::Borrowed(plan)) })
@@ -255,14 +283,45 @@ pub trait Transactions: Send + Sync {
     }
 }
 
+/// A transaction whose nonce and fee a node must supply. Addresses and amounts are in the chain's notation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TxRequest<'a> {
+    /// Sends tokens.
+    Payment {
+        /// The recipient's address.
+        to: &'a str,
+        /// The tokens.
+        amount: &'a str,
+    },
+    /// Deploys or calls an Ethereum contract.
+    Contract {
+        /// The address of the contract to call; `None` to deploy one.
+        to: Option<&'a str>,
+        /// The code or the input, in hex.
+        data: &'a str,
+    },
+}
+
 /// Transactions whose messages a scenario gives as JSON, and that the chain's own binary encodes.
 pub trait Messages: Send + Sync {
+    /// Sets the fields of `messages` that name their signer and are missing: to the address of `from`, or else to that
+    /// of the governance authority.
+    fn fill_signers<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _from: Option<&'a str>,
+        _messages: &'a mut [serde_json::Value],
+        _rpc: &'a Rpc,
+    ) -> RpcFuture<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns the command that encodes the `messages` of the `tx` step `id`. It runs in a node whose binary is
     /// `program` and whose home directory is `home`.
     fn encode_command(&self, id: &str, messages: &[serde_json::Value], program: &str, home: &str) -> Exec;
 
-    /// Returns the transaction that this command `printed`, with a fee and the signature of the scenario's account
-    /// `from`. `rpc` is the client of the node that will receive it.
+    /// Returns the transaction that this command `printed`, with a fee and the signature of the account or the node's
+    /// operator `from`. `rpc` is the client of the node that will receive it.
     fn sign<'a>(&'a self, plan: &'a Plan, from: &'a str, printed: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Vec<u8>>;
 }
 
@@ -394,7 +453,7 @@ pub trait GenesisReports: Send + Sync {
     fn reported_genesis<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, String>;
 }
 
-/// On-chain voting on software upgrades.
+/// On-chain voting on software upgrades and other proposals, and the settings that they change.
 pub trait Governance: Send + Sync {
     /// Returns the length of the voting period of a regular or an `expedited` proposal.
     fn voting_period(&self, network: &Network, expedited: bool) -> Ms;
@@ -408,15 +467,48 @@ pub trait Governance: Send + Sync {
         rpc: &'a Rpc,
     ) -> RpcFuture<'a, String>;
 
+    /// Submits the proposal of the `propose` step with the ID `step`, and returns the transaction's hash. Invalid
+    /// `content` fails with [`RpcError::invalid_response`].
+    fn propose_content<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _step: &'a str,
+        _content: ProposalContent<'a>,
+        _rpc: &'a Rpc,
+    ) -> RpcFuture<'a, String> {
+        Box::pin(async { Err(RpcError::unsupported("proposals other than upgrades")) })
+    }
+
     /// Returns the ID that the chain gave to the proposal of the committed transaction with this `hash`.
     fn proposal_id<'a>(&'a self, hash: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, u64>;
 
-    /// Votes for the proposal `id` from the account of every operator that has a stake at the step `step`. Returns the
-    /// hashes of the transactions.
+    /// Casts the votes of the step `step` on the proposal `id`, from the account of every operator that then has a
+    /// stake. Returns the hashes of the transactions.
     fn vote<'a>(&'a self, plan: &'a Plan, step: &'a str, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, Vec<String>>;
 
     /// Queries a node for the status of the proposal `id`.
     fn proposal_status<'a>(&'a self, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, ProposalStatus>;
+
+    /// Queries a node for the time at which voting on the proposal `id` ends.
+    fn voting_end<'a>(&'a self, _id: u64, _rpc: &'a Rpc) -> RpcFuture<'a, SystemTime> {
+        Box::pin(async { Err(RpcError::unsupported("the end of a vote")) })
+    }
+
+    /// Queries a node for the versions and the parameters of all modules.
+    fn module_settings<'a>(&'a self, _rpc: &'a Rpc) -> RpcFuture<'a, ModuleSettings> {
+        Box::pin(async { Err(RpcError::unsupported("module settings")) })
+    }
+}
+
+/// What a `propose` step proposes, with its templates rendered.
+#[derive(Clone, Copy, Debug)]
+pub struct ProposalContent<'a> {
+    /// What [`Messages::encode_command`] has printed for the proposal's messages, if it has any.
+    pub printed: Option<&'a str>,
+    /// A table of the parameters to change for each module, if any.
+    pub params: Option<&'a serde_json::Value>,
+    /// Whether the proposal is expedited.
+    pub expedited: bool,
 }
 
 /// The status of a governance proposal.

@@ -57,6 +57,9 @@ pub struct ChainInfo {
     pub halt_messages: &'static [&'static str],
     /// The boolean configuration key that turns on the port `metrics`. An `expect.metric` sets it.
     pub metrics_key: Option<&'static str>,
+    /// The boolean configuration key that turns on the port `evm`, which takes Ethereum transactions beside the chain's
+    /// own. A step that deploys a contract sets it.
+    pub evm_key: Option<&'static str>,
     /// The files that must be moved too when a consensus key moves to another node. `None` if the chain does not
     /// support moving keys, because the validator could then double-sign.
     pub files_moved_with_key: Option<&'static [&'static str]>,
@@ -116,6 +119,7 @@ impl ChainInfo {
             halt_key: None,
             halt_messages: &[],
             metrics_key: None,
+            evm_key: None,
             files_moved_with_key: None,
             supports_external_app: false,
             can_generate_keys: false,
@@ -165,6 +169,7 @@ impl ChainInfo {
             halt_key: adapter.halt_key.as_deref(),
             halt_messages: leak_list(&adapter.halt_messages),
             metrics_key: adapter.metrics_key.as_deref(),
+            evm_key: adapter.evm_key.as_deref(),
             files_moved_with_key: adapter.files_moved_with_key.as_deref().map(leak_list),
             supports_external_app: adapter.supports_external_app,
             can_generate_keys: adapter.can_generate_keys,
@@ -213,6 +218,7 @@ struct AdapterTable {
     halt_key: Option<String>,
     halt_messages: Vec<String>,
     metrics_key: Option<String>,
+    evm_key: Option<String>,
     files_moved_with_key: Option<Vec<String>>,
     supports_external_app: bool,
     can_generate_keys: bool,

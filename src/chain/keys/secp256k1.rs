@@ -11,6 +11,7 @@ use trialnet_model::KeySeed;
 use crate::keys::{Purpose, secret};
 
 /// A secp256k1 key pair of an account or node.
+#[derive(Clone)]
 pub struct Key(SigningKey);
 
 impl Key {

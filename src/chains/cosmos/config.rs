@@ -16,6 +16,10 @@ pub(super) const GAS_PRICE: &str = "gas_price";
 pub(super) const FEE_MARKET: &str = "fee_market";
 /// The configuration key for the commission rate of trialnet's validators, such as `0.1`.
 pub(super) const COMMISSION_RATE: &str = "commission_rate";
+/// The configuration key for the type URL of the accounts' public keys, such as `/cosmos.crypto.secp256k1.PubKey`.
+pub(super) const ACCOUNT_KEY_TYPE: &str = "account_key_type";
+/// The configuration key for the number of staked tokens per unit of voting power, such as `"1000000"`.
+pub(super) const POWER_REDUCTION: &str = "power_reduction";
 
 /// The configuration key for the prices below which a node rejects a transaction.
 pub(super) const MINIMUM_GAS_PRICES: &str = "app.minimum-gas-prices";

@@ -36,7 +36,7 @@ impl ConvertedAccounts for CosmosSdk {
             let funder = account(plan, &operator(node));
             let mut messages = build_transfers(plan, node, &read_funds(rpc, &funder).await?);
             // A conversion gives the validator its stake without a delegation, and Gaia accepts no vote without one.
-            if plan.proposals().next().is_some() {
+            if plan.proposers().next().is_some() {
                 messages.push(tx::restake(&funder, 1, 3));
             }
             for batch in messages.chunks(TRANSFERS_PER_TX) {

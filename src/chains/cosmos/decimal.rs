@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+/// The number of digits after the point.
+pub(super) const DIGITS: usize = 18;
 /// The decimal 1.
 pub(super) const ONE: u128 = 1_000_000_000_000_000_000;
 

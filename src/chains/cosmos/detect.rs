@@ -4,22 +4,28 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use trialnet_chain::accounts::COIN_TYPE;
 use trialnet_chain::genesis::path;
 use trialnet_chain::{ChainError, ConfigProblem, PathError};
 use trialnet_model::definition::FileSource;
 use trialnet_model::definition::spec::JobOutput;
+use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Network, Plan};
 
 use super::config::{
-    BECH32_PREFIX, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES,
-    OPERATOR_PREFIX,
+    ACCOUNT_KEY_TYPE, BECH32_PREFIX, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES,
+    OPERATOR_PREFIX, POWER_REDUCTION,
 };
+use super::accounts::parse_address;
 use super::defaults::APP_FILE;
 use super::fee::GasPrices;
-use super::tx::DEFAULT_COMMISSION;
+use super::tx::{COSMOS_COIN_TYPE, DEFAULT_COMMISSION, DEFAULT_POWER_REDUCTION, SECP256K1, is_ethereum_key};
 use super::{APP, GENESIS, decimal, genesis};
 use crate::cometbft::config::INDEXER;
 use crate::cometbft::operator_files;
+
+/// The gas price of a chain with an EVM, in the EVM's token (EIP-1559).
+const BASE_FEE: &str = "feemarket.params.base_fee";
 
 /// Returns the value of each of the definition's `detected_keys`.
 pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Value>, ChainError> {
@@ -28,9 +34,12 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     check_genesis_keys(plan, &defaults)?;
     check_tx_index(plan)?;
 
-    let printed = printed_prefixes(job);
+    // Which of the two streams has an answer depends on the SDK version.
+    let output = String::from_utf8_lossy_owned([&job.stdout[..], b"\n", &job.stderr].concat());
+    let printed = printed_prefixes(&output);
     let prefix = configured_text(network, BECH32_PREFIX).or_else(|| printed.first().cloned());
     let prefix = prefix.ok_or_else(|| genesis::error("`keys parse` printed no address; set `bech32_prefix`"))?;
+    check_address_prefixes(network, &prefix)?;
     let further_prefix = |position: usize, suffix: &str| match printed.get(position) {
         Some(further) if printed[0] == prefix => further.clone(),
         _ => format!("{prefix}{suffix}"),
@@ -46,15 +55,23 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     };
     let has_market = state.text("feemarket.params.enabled") == "true";
     let least_commission = decimal::parse(&state.text("staking.params.min_commission_rate"));
+    let key_type = configured_text(network, ACCOUNT_KEY_TYPE);
+    let key_type = key_type.as_deref().or(printed_key_type(&output)).unwrap_or(SECP256K1);
+    // No command prints it. A token with Ethereum's 18 decimals comes with Ethereum's keys.
+    let power_reduction = if is_ethereum_key(key_type) { decimal::ONE } else { DEFAULT_POWER_REDUCTION };
+    let has_base_fee = !state.text(BASE_FEE).is_empty() && state.text("feemarket.params.no_base_fee") != "true";
 
     let detected = json!({
+        ACCOUNT_KEY_TYPE: key_type,
+        COIN_TYPE: printed_coin_type(&output).unwrap_or(COSMOS_COIN_TYPE),
+        POWER_REDUCTION: power_reduction.to_string(),
         BECH32_PREFIX: prefix,
         OPERATOR_PREFIX: further_prefix(2, "valoper"),
         CONSENSUS_PREFIX: further_prefix(4, "valcons"),
         DENOM: denom,
         GOV_VERSION: if is_v1 { "v1" } else { "v1beta1" },
         GAS_PRICE: required_gas_price(plan, &state, has_market, &denom)?,
-        FEE_MARKET: has_market && !network.config.contains_key(GAS_PRICE),
+        FEE_MARKET: (has_market || has_base_fee) && !network.config.contains_key(GAS_PRICE),
         COMMISSION_RATE: decimal::format(least_commission.unwrap_or(0).max(DEFAULT_COMMISSION)),
     });
     let mut values = BTreeMap::new();
@@ -90,17 +107,41 @@ fn configured_text(network: &Network, key: &str) -> Option<String> {
     network.config.get(key).and_then(Value::as_str).map(str::to_owned)
 }
 
-/// Returns the prefixes of the Bech32 addresses that the job printed. `keys parse` prints those of an account, an
-/// operator and a consensus key, each followed by that of its public key.
-fn printed_prefixes(job: &JobOutput) -> Vec<String> {
-    // Which of the two streams has the addresses depends on the SDK version.
-    let text = [&job.stdout, &job.stderr]
-        .map(|bytes| String::from_utf8_lossy(bytes))
-        .join("\n");
-    let words = text.split(|char: char| char == '"' || char.is_whitespace());
-    words
-        .filter_map(|word| Some(bech32::decode(word).ok()?.0.to_string()))
-        .collect()
+/// Returns the prefixes of the Bech32 addresses that `keys parse` has printed for bytes of zero: those of an account,
+/// an operator and a consensus key, each followed by that of its public key.
+fn printed_prefixes(output: &str) -> Vec<String> {
+    let addresses = split_words(output).filter_map(|word| bech32::decode(word).ok());
+    let of_zeros = addresses.filter(|(_, bytes)| bytes.iter().all(|byte| *byte == 0));
+    of_zeros.map(|(prefix, _)| prefix.to_string()).collect()
+}
+
+/// Returns the type URL of the public key that `keys add` has printed.
+fn printed_key_type(output: &str) -> Option<&str> {
+    split_words(output).find(|word| word.starts_with('/') && word.ends_with(".PubKey"))
+}
+
+/// Returns the default of `--coin-type` in the help of `keys add`.
+fn printed_coin_type(output: &str) -> Option<u32> {
+    let line = output.lines().find(|line| line.trim_start().starts_with("--coin-type"))?;
+    line.rsplit_once("(default ")?.1.trim_end().strip_suffix(')')?.parse().ok()
+}
+
+fn split_words(output: &str) -> impl Iterator<Item = &str> {
+    output.split(|char: char| char == '"' || char == '\\' || char.is_whitespace())
+}
+
+/// Returns an error for the first account of the scenario whose address is that of another chain.
+fn check_address_prefixes(network: &Network, expected: &str) -> Result<(), ChainError> {
+    for (name, source) in &network.overrides.account_sources {
+        if let AccountSource::Address(text) = source
+            && let Some((Some(prefix), _)) = parse_address(text)
+            && prefix != expected
+        {
+            let reason = format!("`accounts.{name}` has an address of `{prefix}`, but this chain's are of `{expected}`");
+            return Err(genesis::error(&reason));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a gas price that every node accepts at any step, and that satisfies the modules which demand a fee.
@@ -125,6 +166,11 @@ fn required_gas_price(plan: &Plan, state: &State<'_>, has_market: bool, denom: &
             // The base price rises while blocks are full.
             prices.raise_to(&base.unwrap_or_default(), 2, denom);
         }
+    }
+    let evm_denom = state.text("evm.params.evm_denom");
+    for field in [BASE_FEE, "feemarket.params.min_gas_price"] {
+        let least = GasPrices::parse(&format!("{}{evm_denom}", state.text(field)));
+        prices.raise_to(&least.unwrap_or_default(), 2, denom);
     }
     if prices == GasPrices::default() {
         return Ok(format!("0{denom}"));
@@ -167,15 +213,15 @@ fn list_minimum_prices(plan: &Plan) -> Result<Vec<String>, ChainError> {
     Ok(prices)
 }
 
-/// Returns an error if a step proposes an upgrade, but no node can report the proposal's result and ID.
+/// Returns an error if a step submits a proposal, but no node can report the proposal's result and ID.
 fn check_tx_index(plan: &Plan) -> Result<(), PathError> {
     let network = &plan.network;
     let mut indexers = network
         .nodes
         .iter()
         .map(|node| node.config.get(INDEXER).or(network.config.get(INDEXER)));
-    if plan.proposals().next().is_some() && indexers.all(|indexer| indexer.is_some_and(|name| *name == "null")) {
-        let reason = "an upgrade `plan` needs the transaction index of at least one node; set it to \"kv\"";
+    if plan.proposers().next().is_some() && indexers.all(|indexer| indexer.is_some_and(|name| *name == "null")) {
+        let reason = "a proposal needs the transaction index of at least one node; set it to \"kv\"";
         return Err(PathError::invalid(INDEXER, reason));
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_rpc::{Rpc, RpcError};
 
@@ -70,8 +70,7 @@ pub(super) async fn with_market_price<'a>(plan: &'a Plan, rpc: &Rpc) -> Result<C
     }
     let current = match query(rpc, "/feemarket.feemarket.v1.Query/GasPrices", &()).await {
         Ok(proto::Coins { coins }) => coins,
-        // An upgrade may have removed the module.
-        Err(error) if is_unknown_method(&error) => Vec::new(),
+        Err(error) if is_unknown_method(&error) => super::evm::read_base_fee(rpc).await?,
         Err(error) => return Err(error),
     };
     let mut prices = GasPrices::of(plan);
@@ -96,6 +95,12 @@ impl fmt::Display for GasPrices {
         });
         f.write_str(&prices.into_iter().collect::<Vec<_>>().join(","))
     }
+}
+
+/// Returns coins in JSON. They must be in the order of their denominations, as the SDK requires.
+pub(super) fn coins_in_json(coins: impl IntoIterator<Item = (String, u128)>) -> Value {
+    let coins = coins.into_iter();
+    coins.map(|(denom, amount)| json!({ "denom": denom, "amount": amount.to_string() })).collect()
 }
 
 /// Returns whether the SDK accepts `text` as the name of a token.

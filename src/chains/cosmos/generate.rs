@@ -1,6 +1,6 @@
 //! Generated inputs for any Cosmos SDK chain, from the message types that its node describes. No module has code here.
 //!
-//! `schema` reads the types. `builder` fills their fields, mostly with values from `facts`, which the chain has shown
+//! The parent's `schema` reads the types. `builder` fills their fields, mostly with values from `facts`, which the chain has shown
 //! before. `search` simulates messages and changes them until they succeed, and `load` sends them. `reads` finds
 //! queries whose answers change from block to block, and repeats them.
 //!
@@ -12,7 +12,6 @@ mod builder;
 mod facts;
 mod load;
 mod reads;
-mod schema;
 mod search;
 #[cfg(test)]
 mod tests;

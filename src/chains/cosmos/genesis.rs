@@ -12,11 +12,11 @@ use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::{Ms, Plan};
 use trialnet_template::PLACEHOLDER;
 
-use super::accounts::{account, account_number, accounts, denom, operator};
+use super::accounts::{account, account_number, accounts, denom, notation, operator, power_reduction};
 use super::config::BOND_DENOM;
-use super::fee::{GasPrices, is_denom};
-use super::import;
-use super::tx::{Candidate, GAS, STAKE, TOKENS_PER_POWER, commission};
+use super::fee::{GasPrices, coins_in_json, is_denom};
+use super::{evm, import};
+use super::tx::{Candidate, DEFAULT_POWER_REDUCTION, GAS, STAKE, commission, is_ethereum_key};
 use crate::cometbft::consensus_key;
 
 /// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
@@ -27,8 +27,8 @@ pub(super) const EXPEDITED_VOTING_PERIOD: Ms = Ms::secs(5);
 /// The genesis path of the number of recent blocks over which missed signatures count toward jailing.
 pub(super) const SIGNED_WINDOW: &str = "app_state.slashing.params.signed_blocks_window";
 
-/// The balance of each account in addition to its current and future stakes.
-const BALANCE: u128 = 1_000_000_000_000;
+/// The balance of each account in addition to its current and future stakes, in units of voting power.
+const BALANCE: u128 = 1_000_000;
 /// The number of transactions whose fees each account can pay.
 const FUNDED_TXS: u128 = 10_000_000;
 
@@ -48,7 +48,8 @@ pub(super) fn document(plan: &Plan, job: &JobOutput) -> Result<Value, ChainError
     }
     let mut state = imported_state(plan).unwrap_or(state);
     add_accounts_and_validators(plan, &mut state)?;
-    let (document, errors) = assemble(plan, state, placeholder);
+    let (mut document, errors) = assemble(plan, state, placeholder);
+    evm::add_token_metadata(&mut document["app_state"]);
     match errors.into_iter().next() {
         Some(error) => Err(error.into()),
         None => Ok(document),
@@ -62,19 +63,22 @@ fn imported_state(plan: &Plan) -> Option<Value> {
         .map(Value::take)
 }
 
-/// Parses an amount such as `5atom,10stake`. Returns the coins in the order of their denominations, as the SDK
-/// requires.
-pub(super) fn parse_coins(text: &str) -> Option<Value> {
+/// Parses an amount such as `5atom,10stake`, by denomination.
+pub(super) fn parse_amounts(text: &str) -> Option<BTreeMap<String, u128>> {
     let mut coins = BTreeMap::new();
     for coin in text.split(',').map(str::trim) {
         let (amount, denom) = coin.split_at(coin.find(|char: char| char.is_ascii_alphabetic())?);
         let amount: u128 = amount.parse().ok()?;
-        if amount == 0 || !is_denom(denom) || coins.contains_key(denom) {
+        if amount == 0 || !is_denom(denom) || coins.insert(denom.to_owned(), amount).is_some() {
             return None;
         }
-        coins.insert(denom, json!({ "denom": denom, "amount": amount.to_string() }));
     }
-    Some(coins.into_values().collect())
+    Some(coins)
+}
+
+/// Like [`parse_amounts`], in JSON.
+pub(super) fn parse_coins(text: &str) -> Option<Value> {
+    parse_amounts(text).map(coins_in_json)
 }
 
 pub(super) fn error(reason: &str) -> ChainError {
@@ -220,17 +224,24 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     for name in &accounts(plan) {
         let number = import::listed_account_number(state, &plan.network, account_number(plan, name));
         let address = account(plan, name).address();
-        known.push(json!({
-            "@type": "/cosmos.auth.v1beta1.BaseAccount",
-            "address": address,
-            "pub_key": null,
-            "account_number": number.to_string(),
-            "sequence": "0",
-        }));
         let coins =
             declared_coins(plan, name).unwrap_or_else(|| initial_coins(plan, genesis_power(plan, name) + later));
+        // The scenario's genesis file may already have one of the scenario's own accounts.
+        if !import::has_account(state, &address) {
+            known.push(json!({
+                "@type": "/cosmos.auth.v1beta1.BaseAccount",
+                "address": address,
+                "pub_key": null,
+                "account_number": number.to_string(),
+                "sequence": "0",
+            }));
+        }
+        let coins = import::take_other_coins(state, &address, coins);
         balances.push(json!({ "address": address, "coins": coins }));
     }
+    // Chains with an EVM demand their minimum price even in the genesis.
+    let pays_fees = is_ethereum_key(&notation(plan).key_type);
+    let prices = if pays_fees { GasPrices::of(plan) } else { GasPrices::default() };
     let chain = chain_id(plan);
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
     let numbered = genesis::initial_height(&plan.network.config) > Some(1);
@@ -244,7 +255,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
         };
         let name = operator(&node.name);
         let number = if numbered { account_number(plan, &name) } else { 0 };
-        candidate.genesis_tx(&account(plan, &name), number, &chain)
+        candidate.genesis_tx(&account(plan, &name), number, &chain, prices.clone())
     });
     for (pointer, own) in [("/auth/accounts", &mut known), ("/bank/balances", &mut balances)] {
         if let Some(Value::Array(existing)) = state.pointer(pointer) {
@@ -283,11 +294,10 @@ pub(super) fn initial_coins(plan: &Plan, power: u128) -> Value {
     let prices = GasPrices::of(plan);
     let fees = prices.fee(GAS).map(|(denom, fee)| (denom, fee * FUNDED_TXS));
     let mut coins: BTreeMap<_, _> = fees.into_iter().collect();
-    *coins.entry(denom(plan).to_owned()).or_default() += BALANCE + power * TOKENS_PER_POWER;
-    coins
-        .into_iter()
-        .map(|(denom, amount)| json!({ "denom": denom, "amount": amount.to_string() }))
-        .collect()
+    let reduction = power_reduction(&plan.network);
+    *coins.entry(denom(plan).to_owned()).or_default() +=
+        BALANCE * reduction.max(DEFAULT_POWER_REDUCTION) + power * reduction;
+    coins_in_json(coins)
 }
 
 /// Returns the genesis paths and values that replace SDK defaults which are unsuitable for a short test.

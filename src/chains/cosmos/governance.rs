@@ -1,27 +1,32 @@
-//! Submits, votes on and tracks `x/upgrade` proposals.
+//! Submits, votes on and tracks proposals: upgrade plans, and any other messages.
 //!
 //! An upgrade can change the version of the `gov` module, and a genesis can have any deposit and earlier proposals. The
 //! version, the deposit and the proposal's ID are therefore read from the running chain.
 
+use std::time::{Duration, SystemTime};
+
 use prost::Message;
-use trialnet_chain::{Governance, ProposalStatus};
+use trialnet_chain::{Governance, ProposalContent, ProposalStatus};
+use trialnet_model::plan::governance::Vote;
 use trialnet_model::plan::upgrade::Proposal;
-use trialnet_model::{Ms, Network, Plan};
+use trialnet_model::record::release::ModuleSettings;
+use trialnet_model::{Ms, Network, Plan, Step};
 use trialnet_rpc::{CometClient, Rpc, RpcError, RpcFuture};
 
 use super::config::GOV_VERSION;
 use super::genesis::{EXPEDITED_VOTING_PERIOD, VOTING_PERIOD};
+use super::messages::{parse_printed_body, sign_with_estimate};
 use super::proto::{self, Any, any};
-use super::tx::{Account, module_address};
-use super::{GENESIS, account, has_stake, operator, send_with_sequence, sign};
+use super::tx::{self, Account, module_address};
+use super::{GENESIS, account, has_stake, operator, params, send_with_sequence, sign};
 
 /// The two versions of the `gov` module's messages and queries, as they appear in type URLs.
 const V1: &str = "v1";
 const V1BETA1: &str = "v1beta1";
-/// The protobuf value of a yes vote (`VOTE_OPTION_YES`).
-const YES: i32 = 1;
+/// The description of every proposal.
+const SUMMARY: &str = "proposed by trialnet";
 
-/// Upgrade proposals through the SDK's `gov` module.
+/// Proposals through the SDK's `gov` module.
 pub(super) struct Gov;
 
 impl Governance for Gov {
@@ -45,10 +50,42 @@ impl Governance for Gov {
     ) -> RpcFuture<'a, String> {
         Box::pin(async move {
             let (version, params) = query_params(plan, step, rpc).await?;
-            let plan = &*super::fee::with_market_price(plan, rpc).await?;
-            let account = account(plan, step);
-            let message = build_submission(version, params, &account, proposal)?;
-            send_with_sequence(rpc, 0, |sequence| sign(plan, step, &account, sequence, &message, "")).await
+            let proposer = account(plan, step);
+            let submission = Submission {
+                version,
+                title: &proposal.plan,
+                messages: vec![build_upgrade(version, &proposer, proposal)],
+                expedited: proposal.expedited,
+            };
+            submit(plan, step, &submission.build(params, &proposer)?, rpc).await
+        })
+    }
+
+    fn propose_content<'a>(
+        &'a self,
+        plan: &'a Plan,
+        step: &'a str,
+        content: ProposalContent<'a>,
+        rpc: &'a Rpc,
+    ) -> RpcFuture<'a, String> {
+        Box::pin(async move {
+            let proposer = account(plan, step);
+            let mut messages = Vec::new();
+            if let Some(printed) = content.printed {
+                messages = decode::<proto::TxBody>(&parse_printed_body(printed)?)?.messages;
+            }
+            if let Some(changes) = content.params {
+                let authority = module_address(&proposer.address(), "gov");
+                messages.extend(params::build_updates(changes, &authority, rpc).await?);
+            }
+            let submission = Submission {
+                version: V1,
+                title: step,
+                messages,
+                expedited: content.expedited,
+            };
+            let (_, params) = query_params(plan, step, rpc).await?;
+            submit(plan, step, &submission.build(params, &proposer)?, rpc).await
         })
     }
 
@@ -61,9 +98,9 @@ impl Governance for Gov {
             let (version, _) = query_params(plan, step, rpc).await?;
             let plan = &*super::fee::with_market_price(plan, rpc).await?;
             let mut hashes = Vec::new();
-            for name in voters(plan, step) {
+            for (name, option) in list_votes(plan, step) {
                 let account = account(plan, &name);
-                let message = build_vote(version, &account, id);
+                let message = build_vote(version, &account, id, option);
                 // Genesis validators have used sequence 0 for their genesis transaction.
                 let hash =
                     send_with_sequence(rpc, 1, |sequence| sign(plan, &name, &account, sequence, &message, "")).await?;
@@ -79,6 +116,25 @@ impl Governance for Gov {
             parse_status(&response)
         })
     }
+
+    fn voting_end<'a>(&'a self, id: u64, rpc: &'a Rpc) -> RpcFuture<'a, SystemTime> {
+        Box::pin(async move {
+            let response = query(rpc, "Proposal", &proto::QueryProposalRequest { proposal_id: id }).await?;
+            let end = decode::<proto::QueryProposalResponse>(&response)?.proposal.voting_end;
+            let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(end.seconds));
+            time.ok_or_else(|| RpcError::invalid_response("the proposal has no end of its voting period"))
+        })
+    }
+
+    fn module_settings<'a>(&'a self, rpc: &'a Rpc) -> RpcFuture<'a, ModuleSettings> {
+        Box::pin(params::read_settings(rpc))
+    }
+}
+
+/// Sends `message` from the account that only the step `step` uses, and returns the transaction's hash.
+async fn submit(plan: &Plan, step: &str, message: &Any, rpc: &Rpc) -> Result<String, RpcError> {
+    let signed = sign_with_estimate(plan, step, &tx::body(message, ""), rpc).await?;
+    rpc.send_tx(&signed).await
 }
 
 /// Returns the duration that the scenario sets at `path` in the genesis of the `gov` module.
@@ -121,73 +177,97 @@ async fn query_params(
     Ok((if is_v1 { V1 } else { V1BETA1 }, response))
 }
 
-/// Returns the index of the step with the ID `step`, which submits a proposal.
+/// Returns the step with the ID `step`, which submits a proposal.
+fn find_step<'a>(plan: &'a Plan, step: &str) -> Option<&'a Step> {
+    plan.proposers().find(|(_, id)| *id == step).map(|(found, _)| found)
+}
+
 fn step_index(plan: &Plan, step: &str) -> usize {
-    let found = plan.proposals().find(|(_, id, _)| *id == step);
-    found.map_or(plan.steps.len(), |(step, ..)| step.index)
+    find_step(plan, step).map_or(plan.steps.len(), |found| found.index)
 }
 
-/// Returns the names of the accounts that vote on the proposal of the step `step`.
-fn voters(plan: &Plan, step: &str) -> Vec<String> {
-    let nodes = plan.network.nodes.iter();
-    let staked = nodes.filter(|node| has_stake(plan, &node.name, step_index(plan, step)));
-    staked.map(|node| operator(&node.name)).collect()
+/// Returns the name of each account that votes on the proposal of the step `step`, with its `VoteOption`.
+fn list_votes(plan: &Plan, step: &str) -> Vec<(String, i32)> {
+    let mut votes = Vec::new();
+    for node in &plan.network.nodes {
+        let option = match find_step(plan, step).map_or(Vote::Yes, |found| found.vote_of(&node.name)) {
+            Vote::Yes => 1,
+            Vote::Abstain => 2,
+            Vote::No => 3,
+            Vote::Veto => 4,
+            Vote::None => continue,
+        };
+        if has_stake(plan, &node.name, step_index(plan, step)) {
+            votes.push((operator(&node.name), option));
+        }
+    }
+    votes
 }
 
-/// Builds the message that submits `proposal` to a `gov` module of this `version` and with these parameters.
-fn build_submission(
-    version: &str,
-    proto::QueryGovParamsResponse { deposit_params, params }: proto::QueryGovParamsResponse,
-    proposer: &Account,
-    proposal: &Proposal,
-) -> Result<Any, RpcError> {
-    let title = proposal.plan.clone();
-    let summary = "proposed by trialnet".to_owned();
+/// Builds the content of a proposal that schedules an upgrade, for a `gov` module of this `version`.
+fn build_upgrade(version: &str, proposer: &Account, proposal: &Proposal) -> Any {
     let plan = proto::Plan {
         name: proposal.plan.clone(),
         height: proposal.height,
         info: proposal.info.clone(),
     };
-    let mut submit = proto::MsgSubmitProposal {
-        initial_deposit: deposit_params.min_deposit,
-        proposer: proposer.address(),
-        expedited: proposal.expedited,
-        ..Default::default()
-    };
     if version == V1 {
-        let authority = module_address(&submit.proposer, "gov");
+        let authority = module_address(&proposer.address(), "gov");
         let upgrade = proto::MsgSoftwareUpgrade { authority, plan };
-        submit.content = any("/cosmos.upgrade.v1beta1.MsgSoftwareUpgrade", &upgrade);
-        // SDK 0.46 rejects these fields, and later versions require them.
-        if params.is_some() {
-            submit.title = title;
-            submit.summary = summary;
-        }
-    } else {
-        let description = summary;
-        let upgrade = proto::SoftwareUpgradeProposal {
-            title,
-            description,
-            plan,
-        };
-        submit.content = any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &upgrade);
+        return any("/cosmos.upgrade.v1beta1.MsgSoftwareUpgrade", &upgrade);
     }
-    if proposal.expedited {
-        submit.initial_deposit = params.unwrap_or_default().expedited_min_deposit;
-        if version != V1 || submit.initial_deposit.is_empty() {
-            let reason = "expedited proposals need gov v1 and SDK 0.50 or later; remove `expedited`";
-            return Err(RpcError::refused(0_u64, reason.to_owned()));
-        }
-    }
-    Ok(any(&format!("/cosmos.gov.{version}.MsgSubmitProposal"), &submit))
+    let upgrade = proto::SoftwareUpgradeProposal {
+        title: proposal.plan.clone(),
+        description: SUMMARY.to_owned(),
+        plan,
+    };
+    any("/cosmos.upgrade.v1beta1.SoftwareUpgradeProposal", &upgrade)
 }
 
-/// Builds the message that votes yes on a proposal.
-fn build_vote(version: &str, voter: &Account, proposal_id: u64) -> Any {
+/// A proposal for a `gov` module of this `version`.
+struct Submission<'a> {
+    version: &'a str,
+    title: &'a str,
+    messages: Vec<Any>,
+    expedited: bool,
+}
+
+impl Submission<'_> {
+    /// Builds the message that submits the proposal, with the minimum deposit of these parameters.
+    fn build(
+        self,
+        proto::QueryGovParamsResponse { deposit_params, params }: proto::QueryGovParamsResponse,
+        proposer: &Account,
+    ) -> Result<Any, RpcError> {
+        let mut submit = proto::MsgSubmitProposal {
+            messages: self.messages,
+            initial_deposit: deposit_params.min_deposit,
+            proposer: proposer.address(),
+            expedited: self.expedited,
+            ..Default::default()
+        };
+        // SDK 0.46 rejects these fields, and later versions require them.
+        if self.version == V1 && params.is_some() {
+            self.title.clone_into(&mut submit.title);
+            SUMMARY.clone_into(&mut submit.summary);
+        }
+        if self.expedited {
+            submit.initial_deposit = params.unwrap_or_default().expedited_min_deposit;
+            if self.version != V1 || submit.initial_deposit.is_empty() {
+                let reason = "expedited proposals need gov v1 and SDK 0.50 or later; remove `expedited`";
+                return Err(RpcError::invalid_response(reason));
+            }
+        }
+        Ok(any(&format!("/cosmos.gov.{}.MsgSubmitProposal", self.version), &submit))
+    }
+}
+
+/// Builds the message that casts the `VoteOption` `option` on a proposal.
+fn build_vote(version: &str, voter: &Account, proposal_id: u64, option: i32) -> Any {
     let vote = proto::MsgVote {
         proposal_id,
         voter: voter.address(),
-        option: YES,
+        option,
     };
     any(&format!("/cosmos.gov.{version}.MsgVote"), &vote)
 }
@@ -202,15 +282,14 @@ fn parse_proposal_id(result: &[u8]) -> Result<u64, RpcError> {
 
 /// Parses the status of the proposal in a `QueryProposalResponse`.
 fn parse_status(response: &[u8]) -> Result<ProposalStatus, RpcError> {
-    let proto::Proposal { status, failed_reason } = decode::<proto::QueryProposalResponse>(response)?.proposal;
+    let proto::Proposal { status, failed_reason, .. } = decode::<proto::QueryProposalResponse>(response)?.proposal;
     let outcome = match status {
         1 => "the proposal needs a larger deposit",
         2 => return Ok(ProposalStatus::Open),
         3 => return Ok(ProposalStatus::Passed),
         4 => "the proposal was rejected",
         // Before SDK 0.50, the chain does not store the reason.
-        5 if failed_reason.is_empty() => "the vote passed, but the chain was already past the upgrade height",
-        5 => "the vote passed, but the chain could not schedule the upgrade",
+        5 => "the vote passed, but the chain could not execute the proposal",
         _ => "the proposal has an unknown status",
     };
     let separator = if failed_reason.is_empty() { "" } else { ": " };
@@ -252,7 +331,13 @@ mod tests {
             expedited,
             ..Proposal::default()
         };
-        let message = build_submission(version, response, &account(), &proposal)?;
+        let submission = Submission {
+            version,
+            title: &proposal.plan,
+            messages: vec![build_upgrade(version, &account(), &proposal)],
+            expedited,
+        };
+        let message = submission.build(response, &account())?;
         Ok((message.type_url, decode(&message.value)?))
     }
 
@@ -266,7 +351,7 @@ mod tests {
         ] {
             let (type_url, message) = submit(version, minor, false).unwrap();
             assert_eq!(type_url, format!("/cosmos.gov.{version}.MsgSubmitProposal"));
-            assert_eq!(message.content.type_url, format!("/cosmos.upgrade.v1beta1.{content}"));
+            assert_eq!(message.messages[0].type_url, format!("/cosmos.upgrade.v1beta1.{content}"));
             assert_eq!(
                 (message.title.as_str(), message.summary.is_empty()),
                 (title, title.is_empty())
@@ -307,7 +392,7 @@ mod tests {
     fn parses_the_status_with_its_reason() {
         let of = |status, reason: &str| {
             let failed_reason = reason.to_owned();
-            let proposal = proto::Proposal { status, failed_reason };
+            let proposal = proto::Proposal { status, failed_reason, ..Default::default() };
             parse_status(&proto::QueryProposalResponse { proposal }.encode_to_vec()).unwrap()
         };
         assert_eq!(of(2, ""), ProposalStatus::Open);
@@ -316,14 +401,22 @@ mod tests {
             of(4, ""),
             ProposalStatus::Failed("the proposal was rejected".to_owned())
         );
-        assert_matches!(of(5, "too late"), ProposalStatus::Failed(reason) if reason.ends_with("upgrade: too late"));
+        assert_matches!(of(5, "too late"), ProposalStatus::Failed(reason) if reason.ends_with("proposal: too late"));
     }
 
     #[test]
-    fn only_operators_with_a_stake_vote() {
-        let plan = plan("cosmos-sdk", 2, 1);
-        let validators = plan.network.nodes[..2].iter().map(|node| operator(&node.name));
-        assert_eq!(voters(&plan, "v2"), validators.into_iter().collect::<Vec<_>>());
+    fn operators_with_a_stake_vote_as_the_step_says() {
+        let mut plan = plan("cosmos-sdk", 3, 1);
+        let all_yes = ["validator-0", "validator-1", "validator-2"].map(|node| (operator(node), 1));
+        assert_eq!(list_votes(&plan, "v2"), all_yes);
+        let votes = [("validator-0", Vote::None), ("validator-2", Vote::Veto), ("full-0", Vote::No)];
+        let propose = trialnet_model::plan::governance::Propose {
+            id: "p".to_owned(),
+            votes: votes.map(|(node, vote)| (node.to_owned(), vote)).into(),
+            ..Default::default()
+        };
+        plan.steps = vec![Step::new(0, trialnet_model::Action::Propose(propose))];
+        assert_eq!(list_votes(&plan, "p"), [(operator("validator-1"), 1), (operator("validator-2"), 4)]);
     }
 
     #[test]

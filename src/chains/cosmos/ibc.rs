@@ -49,7 +49,7 @@ impl Ibc for Ics20 {
                 timeout_timestamp: timeout.as_nanos().try_into().unwrap_or(u64::MAX),
             };
             let body = tx::body(&any("/ibc.applications.transfer.v1.MsgTransfer", &message), "");
-            sign_with_estimate(route.source, &transfer.from, &body, route.source_rpc)
+            sign_with_estimate(route.source, &key_name(&transfer.from), &body, route.source_rpc)
                 .await
                 .map(Some)
         })

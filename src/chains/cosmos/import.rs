@@ -4,18 +4,25 @@
 //! records stay valid and are kept. Genesis transactions then create trialnet's validators, as on a new chain, so these
 //! have exactly the declared power and all votes in governance.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use memchr::memmem::Finder;
 use serde_json::{Value, json};
+use trialnet_chain::accounts::COIN_TYPE;
 use trialnet_chain::genesis;
+use trialnet_chain::keys::mnemonic;
 use trialnet_model::Network;
+use trialnet_model::plan::overrides::AccountSource;
 
+use super::accounts::parse_address;
 use super::config::{BOND_DENOM, DENOM};
-use super::tx::module_address;
+use super::tx::{COSMOS_COIN_TYPE, address_bytes, encode_address, module_address};
 
 /// The addresses of the modules `bonded_tokens_pool` and `not_bonded_tokens_pool`, without prefix and checksum.
 const POOLS: [&str; 2] = ["1fl48vsnmsdzcv85q5d2q4z5ajdha8yu3", "1tygms3xhhs3yv487phx3dw4a95jn7t7l"];
+/// The number of characters in the checksum of a Bech32 address.
+const CHECKSUM_LENGTH: usize = 6;
 const BONDED: &str = "BOND_STATUS_BONDED";
 /// An offset to the numbers of trialnet's accounts that sorts them after the file's accounts.
 const SORT_LAST: u64 = 1 << 62;
@@ -24,6 +31,8 @@ const SORT_LAST: u64 = 1 << 62;
 pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
     let number_key = Finder::new("\"account_number\"");
     let pools = POOLS.map(Finder::new);
+    let own = list_own_addresses(network);
+    let is_own = |text: &[u8]| own.iter().any(|address| address.find(text).is_some());
     let mut accounts = 0_u64;
     let mut next_number = 0_u64;
     let mut file = genesis::load(path, network, &mut |list, text| match list {
@@ -31,9 +40,9 @@ pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
             let number = number_key.find(text).and_then(|at| parse_first_number(&text[at..]));
             accounts += 1;
             next_number = next_number.max(number.unwrap_or(0).saturating_add(1));
-            false
+            is_own(text)
         }
-        "app_state.bank.balances" => pools.iter().any(|pool| pool.find(text).is_some()),
+        "app_state.bank.balances" => is_own(text) || pools.iter().any(|pool| pool.find(text).is_some()),
         "app_state.staking.validators" => {
             let validator: Value = serde_json::from_slice(text).unwrap_or_default();
             validator["jailed"] != true || validator["status"] == BONDED
@@ -56,6 +65,52 @@ pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
     network.overrides.first_account_number = Some(first_number);
     network.overrides.genesis_file = Some(file.to_string());
     Ok(())
+}
+
+/// Returns searchers for the addresses that the scenario's own accounts may have, without prefix and checksum. The
+/// chain's key type is not known yet, and its coin type only if the scenario sets it.
+fn list_own_addresses(network: &Network) -> Vec<Finder<'static>> {
+    let configured = network.config.get(COIN_TYPE).and_then(Value::as_u64);
+    let coin_types = configured.map_or(vec![COSMOS_COIN_TYPE, mnemonic::ETHEREUM], |number| vec![number as u32]);
+    let mut addresses = Vec::new();
+    for source in network.overrides.account_sources.values() {
+        match source {
+            AccountSource::Address(text) => addresses.extend(parse_address(text).map(|(_, bytes)| bytes)),
+            AccountSource::Mnemonic(words) => {
+                for key in coin_types.iter().filter_map(|coin_type| mnemonic::derive_key(words, *coin_type)) {
+                    addresses.extend([address_bytes(&key, false), address_bytes(&key, true)]);
+                }
+            }
+        }
+    }
+    let mut finders = Vec::new();
+    for bytes in addresses {
+        let encoded = encode_address(&bytes, "x");
+        if let Some(data) = encoded.get(1..encoded.len().saturating_sub(CHECKSUM_LENGTH)) {
+            finders.push(Finder::new(data).into_owned());
+        }
+    }
+    finders
+}
+
+/// Returns whether `state` lists an account of any type with this address. [`load`] has kept those of the scenario.
+pub(super) fn has_account(state: &Value, address: &str) -> bool {
+    let mut accounts = state["auth"]["accounts"].as_array().into_iter().flatten();
+    accounts.any(|account| account.to_string().contains(address))
+}
+
+/// Removes the balance of `address` from `state`. Returns `coins` with the other tokens of that balance, sorted.
+pub(super) fn take_other_coins(state: &mut Value, address: &str, coins: Value) -> Value {
+    let Some(balances) = state.pointer_mut("/bank/balances").and_then(Value::as_array_mut) else {
+        return coins;
+    };
+    let mut lists: Vec<Value> = (balances.extract_if(.., |balance| balance["address"] == address))
+        .map(|balance| balance["coins"].clone())
+        .collect();
+    lists.push(coins);
+    let all = lists.iter().filter_map(Value::as_array).flatten();
+    let by_denom: BTreeMap<_, _> = all.map(|coin| (coin["denom"].as_str(), coin.clone())).collect();
+    by_denom.into_values().collect()
 }
 
 fn parse_first_number(text: &[u8]) -> Option<u64> {

@@ -70,6 +70,7 @@ messages! {
 
     // cosmos.auth.v1beta1
     QueryAccountResponse { account: Any = (message required, 1) }
+    QueryAccountInfoResponse { info: BaseAccount = (message required, 1) }
     BaseAccount { number: u64 = (uint64, 3), sequence: u64 = (uint64, 4) }
 
     // cosmos.bank.v1beta1
@@ -118,6 +119,8 @@ messages! {
 
     // cosmos.upgrade.v1beta1
     Plan { name: String = (string, 1), height: u64 = (uint64, 3), info: String = (string, 4) }
+    QueryModuleVersionsResponse { modules: Vec<ModuleVersion> = (message repeated, 1) }
+    ModuleVersion { name: String = (string, 1), version: u64 = (uint64, 2) }
     MsgSoftwareUpgrade { authority: String = (string, 1), plan: Plan = (message required, 2) }
     SoftwareUpgradeProposal {
         title: String = (string, 1),
@@ -126,9 +129,9 @@ messages! {
     }
 
     // cosmos.gov.v1. The messages of v1beta1 have the same tags, but lack `title`, `summary`, `expedited`, `params` and
-    // `failed_reason`.
+    // `failed_reason`, and have one `content` in place of `messages`.
     MsgSubmitProposal {
-        content: Any = (message required, 1),
+        messages: Vec<Any> = (message repeated, 1),
         initial_deposit: Vec<Coin> = (message repeated, 2),
         proposer: String = (string, 3),
         title: String = (string, 5),
@@ -139,7 +142,11 @@ messages! {
     MsgVote { proposal_id: u64 = (uint64, 1), voter: String = (string, 2), option: i32 = (int32, 3) }
     QueryProposalRequest { proposal_id: u64 = (uint64, 1) }
     QueryProposalResponse { proposal: Proposal = (message required, 1) }
-    Proposal { status: i32 = (int32, 3), failed_reason: String = (string, 15) }
+    Proposal {
+        status: i32 = (int32, 3),
+        voting_end: Timestamp = (message required, 9),
+        failed_reason: String = (string, 15),
+    }
     QueryGovParamsRequest { params_type: String = (string, 1) }
     QueryGovParamsResponse {
         deposit_params: GovParams = (message required, 2),
@@ -149,6 +156,11 @@ messages! {
         min_deposit: Vec<Coin> = (message repeated, 1),
         expedited_min_deposit: Vec<Coin> = (message repeated, 12),
     }
+
+    // cosmos.evm.feemarket.v1 and cosmos.evm.vm.v1
+    QueryBaseFeeResponse { base_fee: String = (string, 1) }
+    QueryEvmParamsResponse { params: EvmParams = (message required, 1) }
+    EvmParams { evm_denom: String = (string, 1) }
 
     // ibc.core.channel.v1
     QueryChannelsRequest { pagination: PageRequest = (message required, 1) }

@@ -6,7 +6,6 @@ use trialnet_rpc::{Rpc, RpcError};
 
 use super::accounts::{consensus_prefix, denom};
 use super::query::decode;
-use super::tx::TOKENS_PER_POWER;
 use super::{decimal, proto};
 use crate::cometbft::consensus_key;
 
@@ -48,7 +47,8 @@ pub(super) fn slash_for_downtime(network: &Network, tokens: u128) -> u128 {
         .config
         .get("genesis.app_state.slashing.params.slash_fraction_downtime");
     let scaled = fraction.and_then(decimal::from_json).unwrap_or(0);
-    let slashed = (tokens / TOKENS_PER_POWER).saturating_mul(scaled) / (decimal::ONE / TOKENS_PER_POWER);
+    let reduction = super::accounts::power_reduction(network);
+    let slashed = (tokens / reduction).saturating_mul(scaled) / (decimal::ONE / reduction);
     tokens.saturating_sub(slashed)
 }
 

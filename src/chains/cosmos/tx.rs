@@ -4,22 +4,26 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bech32::{Bech32, Hrp};
 use prost::Message as _;
+use ripemd::Ripemd160;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use trialnet_chain::keys::Purpose;
-use trialnet_chain::keys::secp256k1::Key;
-use trialnet_model::{KeySeed, Plan};
-use trialnet_template::bech32::bech32_address;
+use trialnet_chain::keys::secp256k1::{Key, keccak};
+use trialnet_model::Plan;
 
 use super::config::COMMISSION_RATE;
 use super::decimal::{self, ONE};
-use super::fee::GasPrices;
+use super::fee::{GasPrices, coins_in_json};
 use super::proto::{self, Any, Coin, any};
 
 /// The denomination of the staking token in the SDK's own binaries.
 pub(super) const STAKE: &str = "stake";
-/// The number of staked tokens per unit of voting power (the SDK's `DefaultPowerReduction`).
-pub(super) const TOKENS_PER_POWER: u128 = 1_000_000;
+/// The number of staked tokens per unit of voting power in the SDK's own binaries.
+pub(super) const DEFAULT_POWER_REDUCTION: u128 = 1_000_000;
+/// The type of the accounts' public keys in the SDK's own binaries.
+pub(super) const SECP256K1: &str = "/cosmos.crypto.secp256k1.PubKey";
+
+/// The coin type of the SDK's own binaries (SLIP-44).
+pub(super) const COSMOS_COIN_TYPE: u32 = 118;
 
 /// The commission rate of a validator unless the chain requires more: 10 %.
 pub(super) const DEFAULT_COMMISSION: u128 = ONE / 10;
@@ -30,54 +34,93 @@ const GAS_PER_BYTE: u64 = 10;
 /// The protobuf value of `SIGN_MODE_DIRECT`, in which a signature covers the transaction's protobuf bytes.
 const DIRECT: i32 = 1;
 
-/// A Cosmos SDK account: its signing key, and the chain's address prefixes and staking token.
+/// How a chain writes accounts and stakes.
+#[derive(Clone, Debug)]
+pub(super) struct Notation {
+    /// The type URL of the accounts' public keys.
+    pub(super) key_type: String,
+    /// The prefix of account addresses, such as `cosmos`.
+    pub(super) prefix: String,
+    pub(super) operator_prefix: String,
+    /// The staking token.
+    pub(super) denom: String,
+    /// The number of staked tokens per unit of voting power.
+    pub(super) power_reduction: u128,
+}
+
+/// Returns whether keys of this type URL use Ethereum's hash for addresses and signatures. Each chain has its own
+/// package for the type `ethsecp256k1`.
+pub(super) fn is_ethereum_key(key_type: &str) -> bool {
+    key_type.contains("ethsecp256k1")
+}
+
+/// Returns the bytes of the address of `key`, on a chain with or without Ethereum's keys.
+pub(super) fn address_bytes(key: &Key, is_ethereum: bool) -> Vec<u8> {
+    if is_ethereum {
+        return key.account().into();
+    }
+    Ripemd160::digest(Sha256::digest(key.compressed_point())).to_vec()
+}
+
+/// Encodes an address in Bech32 (BIP-173). It is empty for an invalid prefix, which occurs only in a scenario that
+/// validation is about to reject.
+pub(super) fn encode_address(bytes: &[u8], prefix: &str) -> String {
+    let prefix = Hrp::parse(prefix).ok();
+    prefix.map_or_default(|prefix| bech32::encode::<Bech32>(prefix, bytes).unwrap_or_default())
+}
+
+/// A Cosmos SDK account: its signing key and its address.
 pub(super) struct Account {
     key: Key,
-    prefix: String,
-    operator_prefix: String,
-    denom: String,
+    address: Vec<u8>,
+    notation: Notation,
 }
 
 impl Account {
-    /// Derives the account `name` from the key seed. `prefix` is the chain's address prefix, such as `cosmos`.
-    pub(super) fn derive(seed: KeySeed, name: &str, prefix: &str) -> Self {
-        Self {
-            key: Key::derive(seed, Purpose::Account, name),
-            prefix: prefix.to_owned(),
-            operator_prefix: format!("{prefix}valoper"),
-            denom: STAKE.to_owned(),
-        }
+    pub(super) fn new(key: Key, notation: Notation) -> Self {
+        let address = address_bytes(&key, is_ethereum_key(&notation.key_type));
+        Self { key, address, notation }
     }
 
-    /// Returns this account on a chain with this staking token and this prefix of operator addresses.
-    pub(super) fn on_chain(self, denom: &str, operator_prefix: String) -> Self {
-        let denom = denom.to_owned();
-        Self {
-            operator_prefix,
-            denom,
-            ..self
-        }
+    /// Returns an account with these address bytes, which can only receive.
+    pub(super) fn at(self, address: Vec<u8>) -> Self {
+        Self { address, ..self }
     }
 
     /// Returns an amount of the staking token.
     pub(super) fn coins(&self, amount: u128) -> Coin {
-        coin((self.denom.clone(), amount))
+        coin((self.notation.denom.clone(), amount))
     }
 
     /// Returns the account's Bech32 address, such as `cosmos1…`.
     pub(super) fn address(&self) -> String {
-        self.bech32(&self.prefix)
+        encode_address(&self.address, &self.notation.prefix)
     }
 
     /// Returns the account's validator operator address, such as `cosmosvaloper1…`.
     pub(super) fn operator(&self) -> String {
-        self.bech32(&self.operator_prefix)
+        encode_address(&self.address, &self.notation.operator_prefix)
     }
 
-    /// Returns the account's address in Bech32 (BIP-173) with the given prefix. It is empty for an invalid prefix,
-    /// which occurs only in a scenario that validation is about to reject.
-    pub(super) fn bech32(&self, prefix: &str) -> String {
-        bech32_address(&self.key.compressed_point(), prefix).unwrap_or_default()
+    /// Returns the account's public key as a transaction names it.
+    pub(super) fn public_key(&self) -> Any {
+        let key = self.key.compressed_point();
+        any(&self.notation.key_type, &proto::PubKey { key })
+    }
+
+    /// Returns the number of tokens to stake for a voting power. For power 0 it returns one token, because the chain
+    /// jails a validator that has no stake, and a later delegation would not unjail it.
+    fn stake_of(&self, power: u64) -> u128 {
+        (u128::from(power) * self.notation.power_reduction).max(1)
+    }
+
+    fn sign(&self, document: &[u8]) -> Vec<u8> {
+        if is_ethereum_key(&self.notation.key_type) {
+            let (r, s, odd) = self.key.sign(&keccak(document));
+            return [&r[..], &s, &[odd.into()]].concat();
+        }
+        let (r, s, _) = self.key.sign(&Sha256::digest(document).into());
+        [r, s].concat()
     }
 }
 
@@ -113,11 +156,10 @@ pub(super) fn build_unsigned_tx(
     account: &Account,
     signer_data: &SignerData<'_>,
 ) -> proto::TxRaw {
-    let key = account.key.compressed_point();
     let single = proto::Single { mode: DIRECT };
     let auth_info = proto::AuthInfo {
         signer_infos: vec![proto::SignerInfo {
-            public_key: any("/cosmos.crypto.secp256k1.PubKey", &proto::PubKey { key }),
+            public_key: account.public_key(),
             mode_info: proto::ModeInfo { single },
             sequence: signer_data.sequence,
         }],
@@ -135,18 +177,22 @@ pub(super) fn build_unsigned_tx(
 
 /// Builds a signed transaction from an encoded `TxBody`. It pays the fee for `gas_limit`.
 pub(super) fn build_tx(body: Vec<u8>, gas_limit: u64, account: &Account, signer_data: &SignerData<'_>) -> proto::TxRaw {
-    let proto::TxRaw { body, auth_info, .. } = build_unsigned_tx(body, gas_limit, account, signer_data);
+    let unsigned = build_unsigned_tx(body, gas_limit, account, signer_data);
+    add_signature(unsigned, account, signer_data.chain_id, signer_data.number)
+}
+
+/// Signs `tx` for a chain on which `account` has this `number`. Replaces an earlier signature.
+pub(super) fn add_signature(tx: proto::TxRaw, account: &Account, chain_id: &str, number: u64) -> proto::TxRaw {
     let document = proto::SignDoc {
-        body,
-        auth_info,
-        chain_id: signer_data.chain_id.to_owned(),
-        account_number: signer_data.number,
+        body: tx.body,
+        auth_info: tx.auth_info,
+        chain_id: chain_id.to_owned(),
+        account_number: number,
     };
-    let (r, s, _) = account.key.sign(&Sha256::digest(document.encode_to_vec()).into());
     proto::TxRaw {
+        signatures: vec![account.sign(&document.encode_to_vec())],
         body: document.body,
         auth_info: document.auth_info,
-        signatures: vec![[r, s].concat()],
     }
 }
 
@@ -214,19 +260,20 @@ impl Candidate<'_> {
             delegator: account.address(),
             validator: account.operator(),
             pubkey: any(&self.key_type_url(), &proto::PubKey { key }),
-            value: account.coins(stake_of(self.power)),
+            value: account.coins(account.stake_of(self.power)),
         };
         any("/cosmos.staking.v1beta1.MsgCreateValidator", &create)
     }
 
     /// Builds the signed transaction that creates this validator in the genesis, in JSON. `number` is the account
-    /// number that the signature covers.
-    pub(super) fn genesis_tx(&self, account: &Account, number: u64, chain_id: &str) -> Value {
+    /// number that the signature covers, and `prices` give the fee.
+    pub(super) fn genesis_tx(&self, account: &Account, number: u64, chain_id: &str, prices: GasPrices) -> Value {
+        let fee = coins_in_json(prices.fee(GAS));
         let signer_data = SignerData {
             chain_id,
             number,
             sequence: 0,
-            prices: GasPrices::default(),
+            prices,
         };
         let tx = build_tx(body(&self.message(account), ""), GAS, account, &signer_data);
         let [rate, max_rate, change] = self.rates().map(decimal::format);
@@ -243,7 +290,7 @@ impl Candidate<'_> {
                     "delegator_address": account.address(),
                     "validator_address": account.operator(),
                     "pubkey": { "@type": self.key_type_url(), "key": self.key },
-                    "value": { "denom": account.denom, "amount": stake_of(self.power).to_string() },
+                    "value": { "denom": account.notation.denom, "amount": account.stake_of(self.power).to_string() },
                 }],
                 "memo": "",
                 "timeout_height": "0",
@@ -252,21 +299,15 @@ impl Candidate<'_> {
             },
             "auth_info": {
                 "signer_infos": [{
-                    "public_key": { "@type": "/cosmos.crypto.secp256k1.PubKey", "key": public_key },
+                    "public_key": { "@type": account.notation.key_type, "key": public_key },
                     "mode_info": { "single": { "mode": "SIGN_MODE_DIRECT" } },
                     "sequence": "0",
                 }],
-                "fee": { "amount": [], "gas_limit": GAS.to_string(), "payer": "", "granter": "" },
+                "fee": { "amount": fee, "gas_limit": GAS.to_string(), "payer": "", "granter": "" },
             },
             "signatures": [BASE64.encode(&tx.signatures[0])],
         })
     }
-}
-
-/// Returns the number of tokens to stake for a voting power. For power 0 it returns one token, because the chain jails
-/// a validator that has no stake, and a later delegation would not unjail it.
-fn stake_of(power: u64) -> u128 {
-    (u128::from(power) * TOKENS_PER_POWER).max(1)
 }
 
 /// Builds the delegation or undelegation that changes a validator's power from `before` to `after`.
@@ -275,7 +316,7 @@ pub(super) fn restake(account: &Account, before: u64, after: u64) -> Any {
     let stake = proto::MsgDelegate {
         delegator: account.address(),
         validator: account.operator(),
-        amount: account.coins(stake_of(before).abs_diff(stake_of(after))),
+        amount: account.coins(account.stake_of(before).abs_diff(account.stake_of(after))),
     };
     any(&format!("/cosmos.staking.v1beta1.{name}"), &stake)
 }
@@ -288,10 +329,21 @@ pub(super) fn unjail(account: &Account) -> Any {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use trialnet_chain::keys::Purpose;
+    use trialnet_model::KeySeed;
+
     use super::*;
 
+    fn notation() -> Notation {
+        crate::cosmos::accounts::notation(&trialnet_samples::plan("cosmos-sdk", 1, 0))
+    }
+
+    fn derive(name: &str) -> Account {
+        Account::new(Key::derive(KeySeed::Public(7), Purpose::Account, name), notation())
+    }
+
     pub(in crate::cosmos) fn account() -> Account {
-        Account::derive(KeySeed::Public(7), "operator", "cosmos")
+        derive("operator")
     }
 
     fn signed_tx(message: &Any, memo: &str, account: &Account, signer_data: &SignerData<'_>) -> Vec<u8> {
@@ -311,7 +363,7 @@ pub(super) mod tests {
 
     #[test]
     fn transaction_bytes_are_stable() {
-        let (account, receiver) = (account(), Account::derive(KeySeed::Public(7), "receiver", "cosmos"));
+        let (account, receiver) = (account(), derive("receiver"));
         let candidate = Candidate {
             moniker: "validator-0",
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
@@ -343,10 +395,8 @@ pub(super) mod tests {
     #[test]
     fn account_matches_sdk_test_vector() {
         let key = "91bba8805845210665d7a9c5aff63ef69f7604fbeddb485706d31f04458f572c";
-        let account = Account {
-            key: Key::from_bytes(&hex::decode(key).unwrap().try_into().unwrap()).unwrap(),
-            ..account()
-        };
+        let key = Key::from_bytes(&hex::decode(key).unwrap().try_into().unwrap()).unwrap();
+        let account = Account::new(key, notation());
         assert_eq!(
             hex::encode(account.key.compressed_point()),
             "0210ddc89abc90bbcbec8c63f5a4ebb016b58063b9d1a77854502042bdfcac5e51"
@@ -360,14 +410,14 @@ pub(super) mod tests {
 
     #[test]
     fn json_and_protobuf_forms_have_the_same_signature() {
-        let account = Account::derive(KeySeed::Public(7), "operator", "cosmos");
+        let account = account();
         let candidate = Candidate {
             moniker: "validator-0",
             key: "O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik=",
             power: 10,
             commission: DEFAULT_COMMISSION,
         };
-        let genesis = candidate.genesis_tx(&account, 0, "a-chain");
+        let genesis = candidate.genesis_tx(&account, 0, "a-chain", GasPrices::default());
         let signer_data = SignerData {
             chain_id: "a-chain",
             number: 0,

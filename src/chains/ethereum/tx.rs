@@ -18,6 +18,8 @@ const GAS_PER_BYTE: u64 = 40;
 /// The gas limit of a contract deployment or call. It suffices to deploy a contract of the maximum size, and keeps the
 /// fee below geth's cap per transaction.
 const CONTRACT_GAS: u64 = 9_000_000;
+/// The gas limit of a transaction whose estimate has failed. It may still succeed after a pending one.
+const FALLBACK_GAS: u64 = 2_000_000;
 
 /// An unsigned Ethereum transaction: a transfer, a contract deployment or a contract call.
 pub(super) struct Transaction<'a> {
@@ -43,15 +45,28 @@ impl Transaction<'_> {
         self.sign(key, CONTRACT_GAS, 0)
     }
 
+    /// Signs the transaction with a margin on a node's estimates: of its gas, if that has succeeded, and of the `price`
+    /// of a unit of gas in wei.
+    pub(super) fn sign_at_market(&self, key: &Key, estimate: Option<u64>, price: u128, value: u128) -> Vec<u8> {
+        let gas = estimate.map_or(FALLBACK_GAS, |gas| gas.saturating_add(gas / 2));
+        let offer = u64::try_from(price).unwrap_or(u64::MAX).saturating_mul(2);
+        self.sign_with_offer(key, gas, offer.saturating_add(PRIORITY_FEE), value)
+    }
+
     /// Signs the transaction with a gas limit and a value in wei.
     ///
     /// With dynamic fees, the sender pays its block's base fee, whatever the offer. The highest offer that nodes accept
     /// therefore follows the base fee as far as possible, without a query.
     fn sign(&self, key: &Key, gas: u64, value: u64) -> Vec<u8> {
+        let offer = if self.is_legacy { GAS_PRICE } else { MAX_TOTAL_FEE / gas };
+        self.sign_with_offer(key, gas, offer, value.into())
+    }
+
+    /// Signs the transaction with an offer of `max_fee` wei per unit of gas.
+    fn sign_with_offer(&self, key: &Key, gas: u64, max_fee: u64, value: u128) -> Vec<u8> {
         if self.is_legacy {
-            return self.sign_legacy(key, GAS_PRICE, gas, value);
+            return self.sign_legacy(key, max_fee, gas, value);
         }
-        let max_fee = MAX_TOTAL_FEE / gas;
         let to = self.recipient();
         let access_list = Vec::<u64>::new();
         let fields: &[&dyn Encodable] = &[
@@ -69,7 +84,7 @@ impl Transaction<'_> {
         encode_typed(fields, &[&odd, &strip_zeros(&r), &strip_zeros(&s)])
     }
 
-    fn sign_legacy(&self, key: &Key, price: u64, gas: u64, value: u64) -> Vec<u8> {
+    fn sign_legacy(&self, key: &Key, price: u64, gas: u64, value: u128) -> Vec<u8> {
         let fields: &[&dyn Encodable] = &[&self.nonce, &price, &gas, &self.recipient(), &value, &self.data];
         let (r, s, odd) = key.sign(&keccak(&encode_list(fields, &[&self.chain_id, &0_u64, &0_u64])));
         let v = 2 * self.chain_id + 35 + u64::from(odd);

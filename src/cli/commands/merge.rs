@@ -47,7 +47,7 @@ pub(super) fn run(args: &MergeArgs, json_ui: &Ui) -> Result {
 
     let rows: String = suite.results.iter().map(markdown::row).collect();
     args.markdown
-        .append(&[markdown::HEADER, &rows, &markdown::rows_without_result(&suite)].concat())?;
+        .append(&[markdown::HEADER, &rows, &markdown::ending(&suite)].concat())?;
     let mut lines = suite.format_skipped(ui.width());
     for (result, number) in suite.results.iter().zip(1..) {
         // The job of its shard has already shown each run.

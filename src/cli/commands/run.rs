@@ -260,7 +260,7 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, suite
     if let Err(error) = suite.write_reports() {
         worst = exit::worst([worst, CommandError::during_run(error.into()).print(ui)]);
     }
-    if let Err(error) = args.markdown.append(&markdown::rows_without_result(suite)) {
+    if let Err(error) = args.markdown.append(&markdown::ending(suite)) {
         error.print(ui);
     }
     print_suite(args, suite, ui).await;

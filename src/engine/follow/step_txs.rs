@@ -13,6 +13,7 @@ use super::debts::accepted_now;
 use super::recheck::MissingTxs;
 use super::results::is_harmless_repeat;
 use crate::network::Network;
+use crate::results::describe_tx;
 use crate::tx_results::{LOOKUP_TIMEOUT, POLL_INTERVAL, commits_on_send, is_final, record_tx_failure};
 
 /// The interval for checking that a node still reports a committed transaction, which it could lose in a crash, and
@@ -126,6 +127,7 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
                 if is_final(&network, &tx) && is_new_result(&rpc, &hash, committed, &tx).await =>
             {
                 committed = Some((height, code));
+                let tx = record_result(&network, &id, &hash, &rpc, tx).await;
                 record_tx_failure(&network, &id, &tx);
                 record_tx(&network, &id, TxEvent::Committed { node, height, code });
             }
@@ -149,6 +151,26 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
         let wait = if is_imminent { POLL_INTERVAL } else { RECHECK_INTERVAL };
         tokio::time::sleep(wait.duration()).await;
     }
+}
+
+/// Records the result of the step `id`, unless another node has reported all of it. Returns `tx` with the reason for
+/// its failure, which an Ethereum receipt lacks.
+async fn record_result(network: &Network, id: &str, hash: &str, rpc: &Rpc, mut tx: Committed) -> Committed {
+    let known = network.results.get(id).filter(|known| known.get("gas_used").is_some());
+    let result = match known {
+        Some(known) => known,
+        None => {
+            let result = describe_tx(hash, &tx, rpc.tx_details(hash).await.ok());
+            if let Some((step, _)) = network.plan.find_tx(id) {
+                network.record_result(step.index, id, result.clone());
+            }
+            result
+        }
+    };
+    if let Some(error) = result["error"].as_str().filter(|error| tx.log.is_empty() && !error.starts_with("code ")) {
+        tx.log = trialnet_model::abbreviate(error);
+    }
+    tx
 }
 
 /// Whether `tx` is not the height and the code that the node has `reported` before, nor a second inclusion.

@@ -1,11 +1,14 @@
-//! Passes a governance proposal for a software upgrade, and waits until the nodes halt at the upgrade height.
+//! Submits a governance proposal, votes, and waits for the decision. For an upgrade plan, also waits until the nodes
+//! halt at its height.
+
+use std::time::SystemTime;
 
 use trialnet_chain::{Governance, ProposalStatus};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
 use trialnet_model::plan::upgrade::Proposal;
 use trialnet_model::record::evidence::Evidence;
-use trialnet_model::record::{FaultState, ProposalState, Record};
+use trialnet_model::record::{FaultState, ProposalState, Record, RpcFailure};
 use trialnet_model::{Fault, Ms, NodeName};
 use trialnet_rpc::{Committed, Rpc, RpcError};
 
@@ -16,7 +19,7 @@ use crate::probe::{TimedOut, poll_until};
 
 /// The reason why a governance proposal has not passed.
 #[derive(Debug, thiserror::Error)]
-enum ProposalError {
+pub(super) enum ProposalError {
     #[error("this chain has no governance")]
     Unsupported,
     #[error("no node is available")]
@@ -37,7 +40,7 @@ enum ProposalError {
 
 impl ProposalError {
     /// Returns the timeout that has expired, if any.
-    fn timeout(&self) -> Option<Ms> {
+    pub(super) fn timeout(&self) -> Option<Ms> {
         match self {
             Self::TimedOut(timed_out) => Some(timed_out.timeout),
             _ => None,
@@ -49,8 +52,14 @@ impl ProposalError {
         match self {
             Self::TxFailed(tx) => tx.height < upgrade_height,
             Self::TimedOut(timed_out) => timed_out.last.is_infra(upgrade_height),
-            other => matches!(other, Self::Rpc(_, RpcError::Refused { .. })),
+            other => other.is_answer(),
         }
+    }
+
+    /// Whether a node has answered, so that another one would fail in the same way.
+    pub(super) fn is_answer(&self) -> bool {
+        let Self::Rpc(_, error) = self else { return false };
+        matches!(error, RpcError::Refused { .. }) || error.to_failure().0 == RpcFailure::InvalidResponse
     }
 }
 
@@ -80,12 +89,7 @@ async fn propose_and_vote(
     nodes: &[&NodeName],
     within: Ms,
 ) -> Result<(), ProposalError> {
-    let plan = &network.plan;
-    let governance: &dyn Governance = network
-        .chain
-        .capabilities()
-        .governance
-        .ok_or(ProposalError::Unsupported)?;
+    let ballot = Ballot::new(network, step, nodes)?;
     let record = |state| {
         network.engine.record(Record::Proposal {
             id: step.to_owned(),
@@ -94,27 +98,76 @@ async fn propose_and_vote(
             state,
         });
     };
-    let propose = |rpc| async move { governance.propose(plan, step, proposal, &rpc).await };
-    let hash = &request_any(network, nodes, propose).await?;
-    wait_for_success(network, hash, nodes).await?;
-    let read_id = |rpc| async move { governance.proposal_id(hash, &rpc).await };
-    let id = request_any(network, nodes, read_id).await?;
+    let propose = |rpc| async move { ballot.governance.propose(&network.plan, step, proposal, &rpc).await };
+    let id = ballot.submit(propose).await?;
     record(ProposalState::Open);
-    let vote = |rpc| async move { governance.vote(plan, step, id, &rpc).await };
-    for hash in request_any(network, nodes, vote).await? {
-        wait_for_success(network, &hash, nodes).await?;
-    }
-    let read_status = |rpc| async move { governance.proposal_status(id, &rpc).await };
-    let decided = || async {
-        match request_any(network, nodes, read_status).await? {
-            ProposalStatus::Open => Err(ProposalError::Open),
-            ProposalStatus::Passed => Ok(Ok(())),
-            ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason))),
-        }
-    };
-    poll_until(within, decided).await.map_err(Box::new)??;
+    ballot.vote(id).await?;
+    ballot.wait_for_decision(id, within).await?;
     record(ProposalState::Passed);
     Ok(())
+}
+
+/// The stages of the proposal of the step with the ID `step`. Requests go to `nodes` first.
+#[derive(Clone, Copy)]
+pub(super) struct Ballot<'a> {
+    pub(super) governance: &'static dyn Governance,
+    network: &'a Network,
+    step: &'a str,
+    nodes: &'a [&'a NodeName],
+}
+
+impl<'a> Ballot<'a> {
+    pub(super) fn new(network: &'a Network, step: &'a str, nodes: &'a [&'a NodeName]) -> Result<Self, ProposalError> {
+        Ok(Self {
+            governance: network.chain.capabilities().governance.ok_or(ProposalError::Unsupported)?,
+            network,
+            step,
+            nodes,
+        })
+    }
+
+    /// Calls `send`, which returns the hash of the submission, and returns the ID that the chain gives the proposal.
+    pub(super) async fn submit<Sent>(self, send: impl Fn(Rpc) -> Sent) -> Result<u64, ProposalError>
+    where
+        Sent: Future<Output = Result<String, RpcError>>,
+    {
+        let hash = &request_any(self.network, self.nodes, send).await?;
+        wait_for_success(self.network, hash, self.nodes).await?;
+        let read_id = |rpc| async move { self.governance.proposal_id(hash, &rpc).await };
+        request_any(self.network, self.nodes, read_id).await
+    }
+
+    /// Casts the step's votes, and waits until each is committed.
+    pub(super) async fn vote(self, id: u64) -> Result<(), ProposalError> {
+        let vote = |rpc| async move { self.governance.vote(&self.network.plan, self.step, id, &rpc).await };
+        for hash in request_any(self.network, self.nodes, vote).await? {
+            wait_for_success(self.network, &hash, self.nodes).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the proposal has passed, for `within` or until `timeouts.start` after its voting period, which an
+    /// earlier proposal may have extended.
+    pub(super) async fn wait_for_decision(self, id: u64, within: Ms) -> Result<(), ProposalError> {
+        let read_status = |rpc| async move { self.governance.proposal_status(id, &rpc).await };
+        let decided = || async {
+            match request_any(self.network, self.nodes, read_status).await? {
+                ProposalStatus::Open => Err(ProposalError::Open),
+                ProposalStatus::Passed => Ok(Ok(())),
+                ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason))),
+            }
+        };
+        if let Ok(decision) = poll_until(within, decided).await {
+            return decision;
+        }
+        let read_end = |rpc| async move { self.governance.voting_end(id, &rpc).await };
+        let end = request_any(self.network, self.nodes, read_end).await.ok();
+        let deadline = end.and_then(|end| end.checked_add(self.network.plan.timeouts.start.duration()));
+        let rest = deadline.and_then(|deadline| deadline.duration_since(SystemTime::now()).ok());
+        let rest = Ms::from(rest.unwrap_or_default());
+        let decision = poll_until(rest, decided).await;
+        decision.map_err(|TimedOut { last, .. }| Box::new(TimedOut { last, timeout: within + rest }))?
+    }
 }
 
 /// Waits until a block includes the transaction with this `hash`, and checks its result.
@@ -131,8 +184,8 @@ async fn wait_for_success(network: &Network, hash: &str, nodes: &[&NodeName]) ->
         .ok_or(ProposalError::TxFailed(committed))
 }
 
-/// Sends a request to one node after another, and returns the first successful response, or else the first refusal
-/// or the last error. The nodes in `first` are tried first, because any other node may be partitioned and never
+/// Sends a request to one node after another, and returns the first successful response, or else the first
+/// answer or the last error. The nodes in `first` are tried first, because any other node may be partitioned and never
 /// propagate a transaction.
 async fn request_any<T, Response>(
     network: &Network,
@@ -148,7 +201,7 @@ where
     for (node, rpc) in all {
         match request(rpc.clone()).await {
             Ok(response) => return Ok(response),
-            Err(_) if matches!(last_error, ProposalError::Rpc(_, RpcError::Refused { .. })) => {}
+            Err(_) if last_error.is_answer() => {}
             Err(error) => last_error = ProposalError::Rpc(node.clone(), error),
         }
     }

@@ -22,7 +22,7 @@ use trialnet_tasks::join_all;
 use super::failure::StepFailure;
 use super::revisions::Revisions;
 use crate::network::Network;
-use crate::tx_results::{SendError, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
+use crate::tx_results::{correct_sequence, SendError, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
 /// the request, and one that restarted has forgotten it.
@@ -289,7 +289,11 @@ impl ValidatorSet {
         let version = self.revisions.version_of(&network.plan, node);
         let bytes = power_tx(network.chain, &plan, &self.keys(), &membership.id, change, &version);
         let bytes = bytes.map_err(|error| SendError::Build(error.into()))?;
-        rpc.send_tx(&bytes).await.map_err(SendError::Rpc)
+        match rpc.send_tx(&bytes).await {
+            Err(error) if let Some(corrected) = correct_sequence(network, &bytes, &error) => rpc.send_tx(&corrected).await,
+            sent => sent,
+        }
+        .map_err(SendError::Rpc)
     }
 
     /// Checks that a node is in the validator set before its removal is sent. Removing a non-validator would halt every

@@ -9,7 +9,7 @@ use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, compile_regex, parse_number};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::series::{MEASUREMENT_INTERVAL, Series, Statistic};
-use trialnet_model::{Condition, Expect, Ms, NodeName};
+use trialnet_model::{Action, Condition, Expect, Ms, NodeName};
 use trialnet_rpc::prometheus::{read_metric, read_series};
 use trialnet_rpc::{Connection, MAX_BODY, RpcError};
 use trialnet_tasks::join_all;
@@ -76,11 +76,30 @@ pub(super) fn start_polling(
     Ok(())
 }
 
+/// Returns the ID under which later templates read the value that the step with this index has read last.
+fn kept_id(network: &Network, step: usize) -> Option<&str> {
+    let step = network.plan.step_at(step)?;
+    let keeps_value = matches!(&step.action, Action::Expect(expect) if expect.keeps_value());
+    step.id.as_deref().filter(|_| keeps_value)
+}
+
+/// Records the value that an expectation has kept, if any.
+pub(super) fn record_kept_value(network: &Network, step: usize) {
+    if let Some(id) = kept_id(network, step)
+        && let Some(result) = network.results.get(id)
+    {
+        network.record_result(step, id, result);
+    }
+}
+
 async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
     let connection = network.connection(node);
     loop {
         let sent = Instant::now();
         let reading = Box::pin(read(&connection, source, variables)).await;
+        if let Some((id, value)) = kept_id(network, step).zip(reading.value()) {
+            network.results.insert(id, json!({ "value": value }));
+        }
         network.engine.record(Record::Reading {
             step,
             node: node.to_owned(),

@@ -74,7 +74,7 @@ impl Commands {
         env.extend(network.plan.invariants.assertion_variable());
         let variables = self
             .environment
-            .add_networks(network.variables_at(&addresses, node), on_host);
+            .add_networks(network, network.variables_at(&addresses, node), on_host);
         for (name, template) in &run.env {
             env.insert(name.clone(), variables.render(template)?);
         }

@@ -2,45 +2,52 @@
 
 use std::sync::Arc;
 
-use trialnet_chain::{Balances, ChainError, HOME, parse_messages, tx_bytes};
+use trialnet_chain::accounts::signer_name;
+use trialnet_chain::{Balances, TxRequest, tx_bytes};
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::plan::command::Exit;
 use trialnet_model::quorum::effects;
-use trialnet_model::record::{BalancesResult, Record, TxEvent};
-use trialnet_model::{Condition, Expect, Messages, Node, NodeName, Plan, Tx, TxBody};
+use trialnet_model::record::{BalancesResult, Record, StepState, TxEvent};
+use trialnet_model::{Action, Call, Condition, Expect, Messages, NodeName, Plan, Step, Tx, TxBody};
 use trialnet_rpc::{Rpc, RpcError};
 use trialnet_tasks::join_all;
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
+use super::messages::MessageEncoder;
+use super::rejection::{check_rejection, wait_for_rejection};
 use super::revisions::Revisions;
 use crate::backend::unsupported;
 use crate::environment::Environment;
 use crate::follow::step_txs::{record_tx, refresh_tx, start_tracking};
 use crate::network::{Network, RPC_TIMEOUT};
+use crate::probe::poll_until;
+use crate::results::reads_result;
 use crate::tx_results::{
-    POLL_INTERVAL, SendError, is_malformed, send_and_detect_hang, send_when_synced, with_advice, with_current_fees,
+    POLL_INTERVAL, SendError, correct_sequence, is_malformed, send_and_detect_hang, send_when_synced, with_advice, with_current_fees,
 };
 
 /// Encodes, signs and sends the transactions of `tx` steps.
 pub(super) struct Transactions {
     environment: Arc<Environment>,
+    messages: Arc<MessageEncoder>,
     revisions: Arc<Revisions>,
     validators: Arc<ValidatorSet>,
 }
 
 impl Transactions {
-    pub(super) fn new(environment: Arc<Environment>, revisions: Arc<Revisions>, validators: Arc<ValidatorSet>) -> Self {
+    pub(super) fn new(environment: Arc<Environment>, messages: Arc<MessageEncoder>, revisions: Arc<Revisions>, validators: Arc<ValidatorSet>) -> Self {
         Self {
             environment,
+            messages,
             revisions,
             validators,
         }
     }
 
-    /// Sends a transaction to one node, and starts polling every node for its commit.
-    pub(super) async fn submit_tx(&self, network: &Arc<Network>, tx: &Tx) -> Result<(), StepFailure> {
+    /// Sends a transaction to one node, and starts polling every node for its commit. If the transaction must fail,
+    /// waits for that instead. `step` is the index of its step.
+    pub(super) async fn submit_tx(&self, network: &Arc<Network>, step: usize, tx: &Tx) -> Result<(), StepFailure> {
         let expected = || describe_acceptance(tx);
         let rpc = network.rpc.get(&tx.node).ok_or_else(|| refused(tx, Refusal::NoNode))?;
         let node = tx.node.clone();
@@ -48,10 +55,19 @@ impl Transactions {
             let bytes = Box::pin(self.build_tx(network, rpc, tx))
                 .await
                 .map_err(SendError::Build)?;
-            send_and_detect_hang(network, rpc, &bytes).await
+            match send_and_detect_hang(network, rpc, &bytes).await {
+                Err(SendError::Rpc(error)) if let Some(corrected) = correct_sequence(network, &bytes, &error) => {
+                    send_and_detect_hang(network, rpc, &corrected).await
+                }
+                sent => sent,
+            }
         };
         let hash = match send_when_synced(network, rpc, send).await {
+            Ok(hash) if tx.fails.is_some() => return wait_for_rejection(network, step, tx, &hash).await,
             Ok(hash) => hash,
+            Err(SendError::Rpc(RpcError::Refused { message, .. })) if tx.fails.is_some() => {
+                return check_rejection(network, step, tx, serde_json::json!({ "error": message }));
+            }
             Err(SendError::Build(failure)) => return Err(failure),
             Err(SendError::Hung(error)) => {
                 let observed = format!("{error}, although the node reported its height meanwhile");
@@ -94,6 +110,7 @@ impl Transactions {
                     .map_err(failed)?
                     .ok_or_else(|| refused(tx, Refusal::NotSent(closed)))
             }
+            _ if needs_node(network, tx) => self.sign_request(network, rpc, tx).await.map_err(failed),
             _ => {
                 let plan = with_current_fees(network, rpc).await;
                 let plan = plan.map_err(|error| StepFailure::infra(InfraCode::Rpc, describe_acceptance(tx), error))?;
@@ -119,46 +136,106 @@ impl Transactions {
 
     /// Has the binary of the receiving node encode the messages of a `tx` step, and returns the signed transaction.
     async fn sign_messages(&self, network: &Network, tx: &Tx, messages: &Messages) -> Result<Vec<u8>, InfraError> {
-        let encoder = network
-            .chain
-            .capabilities()
-            .messages
-            .zip(network.plan.node_index(&tx.node));
-        let (encoder, index) = encoder.ok_or_else(|| unsupported("encode messages"))?;
-        let failed = "cannot render the message";
-        let rendered = self.environment.variables(network).render_json(&messages.template);
-        let list = parse_messages(rendered.context(InfraCode::Render, failed)?);
-        let list = list.map_err(|reason| InfraError::new(InfraCode::InvalidTx, reason))?;
-
-        let program = self.program_of(network, index).context(InfraCode::Render, failed)?;
-        let addresses = network.addresses();
-        let home = addresses.nodes.get(&tx.node).and_then(|node| node.volumes.get(HOME));
-        let home = home.map(|home| home.to_string_lossy()).unwrap_or_default();
-        let exec = encoder.encode_command(&tx.id, &list, &program, &home);
-        let component = network.chain.layout(&network.plan.network).components.remove(0);
-        let output = network.exec(&tx.node, &component, &exec).await?;
-        if output.exit != Exit::Code(0) {
-            let exit = output.exit.describe(exec.timeout);
-            let cause = output.explain();
-            let message = format!("the chain's binary cannot encode the message: it {exit}{cause}");
-            return Err(InfraError::new(InfraCode::InvalidTx, message));
-        }
-        // Older binaries print results on standard error.
-        let printed = format!("{}\n{}", output.stderr, output.stdout);
+        let from = Some(messages.from.as_str());
+        let printed = self.messages.encode(network, &tx.id, &tx.node, from, &messages.template).await?;
+        let encoder = network.chain.capabilities().messages;
+        let encoder = encoder.ok_or_else(|| unsupported("encode messages"))?;
         let signed = encoder.sign(&network.plan, &messages.from, &printed, &network.rpc[&tx.node]);
         signed.await.context(InfraCode::Rpc, "cannot sign the transaction")
     }
 
-    /// Returns the name that stands for the current binary of the node with this index in a command.
-    fn program_of(&self, network: &Network, index: usize) -> Result<String, ChainError> {
-        let planned = &network.plan.network.nodes[index];
-        let node = Node {
-            version: self.revisions.version_of(&network.plan, &planned.name),
-            ..planned.clone()
+    /// Signs a payment, a deployment or a call with the nonce and the fee that the node behind `rpc` supplies.
+    async fn sign_request(&self, network: &Network, rpc: &Rpc, tx: &Tx) -> Result<Vec<u8>, InfraError> {
+        let address;
+        let request = match &tx.body {
+            TxBody::Payment { to, amount } => {
+                address = self.render_recipient(network, to)?;
+                TxRequest::Payment { to: &address, amount }
+            }
+            TxBody::Call(Call { contract, input }) => {
+                let result = network.results.get(contract).unwrap_or_default();
+                let missing = || InfraError::new(InfraCode::InvalidTx, format!("`{contract}` has deployed no contract"));
+                address = result["contract"].as_str().ok_or_else(missing)?.to_owned();
+                TxRequest::Contract { to: Some(&address), data: input }
+            }
+            TxBody::Code(code) => TxRequest::Contract { to: None, data: code },
+            _ => return Err(unsupported("sign this transaction")),
         };
-        let programs = network.chain.programs(&network.plan, &node)?;
-        let mut aliases = programs.iter().flat_map(|(_, program)| program.aliases());
-        Ok(aliases.next().unwrap_or_default())
+        let signer = tx.from.as_ref().map_or_else(|| tx.id.clone(), |from| signer_name(&network.plan, from));
+        let transactions = network.chain.capabilities().transactions;
+        let transactions = transactions.ok_or_else(|| unsupported("sign this transaction"))?;
+        let signed = transactions.sign_request(&network.plan, &signer, request, rpc);
+        signed.await.context(InfraCode::Rpc, "cannot sign the transaction")
+    }
+
+    /// Returns the address for a payment's `to`: the name of an account or a node, or a template.
+    fn render_recipient(&self, network: &Network, to: &str) -> Result<String, InfraError> {
+        let template = if network.plan.network.overrides.accounts.contains_key(to) {
+            format!("{{{{ accounts['{to}'].address }}}}")
+        } else if network.plan.node_index(to).is_some() {
+            format!("{{{{ nodes['{to}'].operator.address }}}}")
+        } else {
+            to.to_owned()
+        };
+        let rendered = self.environment.variables(network).render(&template);
+        rendered.context(InfraCode::Render, "cannot render the recipient")
+    }
+}
+
+/// Returns whether the plan alone does not determine the nonce, the fee or the recipient of a transaction.
+fn needs_node(network: &Network, tx: &Tx) -> bool {
+    let has_own_account = |tx: &Tx| tx.from.is_none() && network.chain.capabilities().contracts.is_some();
+    match &tx.body {
+        TxBody::Payment { .. } => true,
+        TxBody::Code(_) => !has_own_account(tx),
+        TxBody::Call(call) => {
+            let deployment = network.plan.find_tx(&call.contract);
+            !has_own_account(tx) || deployment.is_some_and(|(_, deployment)| !has_own_account(deployment))
+        }
+        _ => false,
+    }
+}
+
+/// Waits until each earlier transaction whose result a template of `step` reads has succeeded in a final block.
+pub(super) async fn wait_for_read_results(
+    network: &Arc<Network>,
+    environment: &Environment,
+    step: &Step,
+) -> Result<(), StepFailure> {
+    let text = serde_json::to_string(&(&step.action, &step.when, &step.change)).unwrap_or_default();
+    if !text.contains("steps") {
+        return Ok(());
+    }
+    for earlier in network.plan.steps.iter().take(step.index) {
+        let owner = match &earlier.action {
+            Action::Remote(remote) => environment.find_network(&remote.network),
+            _ => Some(Arc::clone(network)),
+        };
+        if let Some(owner) = owner
+            && let Some(Action::Tx(tx)) = owner.plan.step_at(earlier.index).map(|own| &own.action)
+            && tx.fails.is_none()
+            && reads_result(&text, &tx.id)
+        {
+            if owner.results.get(&tx.id).is_none() {
+                network.record_step(step.index, StepState::Waiting);
+            }
+            wait_for_success(&owner, &tx.id).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn wait_for_success(network: &Network, id: &str) -> Result<(), StepFailure> {
+    let expected = format!("transaction \"{id}\" succeeds, so that this step can read its result");
+    let within = network.plan.timeouts.start;
+    let Ok(result) = poll_until(within, || async { network.results.get(id).ok_or(()) }).await else {
+        let failure = StepFailure::unmet(FindingCode::ExpectTx, expected, "no final block includes it");
+        return Err(failure.with_timeout(within));
+    };
+    match result["error"].as_str() {
+        Some(error) if is_malformed(network, error) => Err(StepFailure::infra(InfraCode::InvalidTx, expected, error)),
+        Some(error) => Err(StepFailure::unmet(FindingCode::ExpectTx, expected, error)),
+        None => Ok(()),
     }
 }
 

@@ -31,6 +31,7 @@ pub(crate) fn step_title(step: &Step) -> String {
         Action::Load(load) => format!("load of {}", load.describe_rate()),
         Action::Run(run) => format!("run {}", run.command),
         Action::Tx(tx) => format!("transaction to {}", tx.node),
+        Action::Propose(_) => "governance proposal".to_owned(),
         Action::Evict { nodes, drain } => {
             let name = if *drain { "drain" } else { "eviction" };
             format!("{name} of {} is blocked", nodes.join(", "))

@@ -87,7 +87,8 @@ impl View {
             return false;
         }
         match &step.action {
-            Action::Wait(_) | Action::Run(_) | Action::Resource(_) | Action::Tx(_) | Action::Join { .. } => false,
+            Action::Wait(_) | Action::Run(_) | Action::Resource(_) | Action::Join { .. } => false,
+            Action::Tx(tx) => tx.fails.is_some(),
             Action::Expect(expect) => self.expectation_needs_blocks(expect),
             _ => true,
         }

@@ -91,6 +91,7 @@ pub(super) fn is_quiet(run: &Run, record: &Record) -> bool {
         | Record::PollDelay { .. }
         | Record::CpuWait { .. }
         | Record::BinaryVersion { .. }
+        | Record::StepResult { .. }
         | Record::Warning(_)
         | Record::Phase(_)
         | Record::Tick => true,

@@ -152,6 +152,8 @@ impl View {
                 self.upgrades.on_proposal_passed(id, *height);
                 self.attribute_plan_halts();
             }
+            Record::StepResult { step, result } => drop(self.results.insert(*step, result.clone())),
+            Record::Release { id, note } => self.upgrades.on_release(id, note),
             Record::Log {
                 node,
                 pattern,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::record::UpgradeState;
+use trialnet_model::record::release::ReleaseNote;
 use trialnet_model::verdict::{MixedReport, MoveReport, UpgradeReport};
 use trialnet_model::{Ms, NodeName};
 
@@ -24,6 +25,8 @@ pub(crate) struct Upgrades {
     /// The heights of the passed proposals that the chain has reached.
     reached: BTreeMap<String, u64>,
     nodes: Vec<NodeUpgrade>,
+    /// The release notes by step ID.
+    releases: BTreeMap<String, ReleaseNote>,
     /// Whether an upgrade has begun, or a controller has rolled out a version.
     changes_versions: bool,
     /// The periods during an upgrade in which the network ran more than one version.
@@ -100,6 +103,10 @@ impl Upgrades {
     pub(super) fn have_passed_gate(&self, step: usize, nodes: &[NodeId], rollback: bool) -> bool {
         let mut upgrades = nodes.iter().map(|node| self.last_upgrade(step, *node, rollback));
         upgrades.all(|last| last.is_some_and(|last| self.nodes[last].report.gated_ms.is_some()))
+    }
+
+    pub(super) fn on_release(&mut self, id: &str, note: &ReleaseNote) {
+        self.releases.insert(id.to_owned(), note.clone());
     }
 
     /// Records that a controller has rolled out another version, which `nodes` already show.
@@ -244,6 +251,7 @@ impl Upgrades {
             step: step.index,
             to: upgrade.to.clone(),
             nodes: self.move_reports(step.index).cloned().collect(),
+            release: self.releases.get(&upgrade.id).cloned(),
         });
         reports.collect()
     }

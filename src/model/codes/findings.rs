@@ -280,6 +280,10 @@ finding_codes! {
         "With `plan`, the step submits an upgrade proposal to the chain's governance and votes for it with every \
          validator. No block included the proposal or a vote, the proposal was rejected or not decided in time, or the \
          chain reached the upgrade height before it passed. In the last case, set a greater `height`.";
+    UpgradeChanges = "upgrade/changes", Nothing,
+        "an upgrade changed a module version or a parameter that the scenario does not allow",
+        "With `changes`, trialnet compares every module version and parameter before and after the upgrade. The \
+         finding lists those that differ and that no entry of `changes` covers. If they are intended, add their names.";
     UpgradeGate = "upgrade/gate", Upgrade,
         "an upgraded node or the chain does not make progress",
         "The batch failed its health check (`gate`). The upgraded nodes must exceed the highest height that any node \
@@ -392,7 +396,13 @@ finding_codes! {
     ExpectTx = "expect/tx", Blocks,
         "a transaction was not committed as expected",
         "The transaction must be committed with code 0, at the same height, on every checked node. A transaction that \
-         fails in its block, or that is never committed, is reported even if no step expects it.";
+         fails in its block, or that is never committed, is reported even if no step expects it. With `fails`, the \
+         chain must instead reject the transaction with an error that contains that text.";
+    ExpectProposal = "expect/proposal", Network,
+        "a governance proposal did not end as expected",
+        "A `propose` step submits a proposal, votes with the validators, and waits until the chain has executed it. \
+         The chain refused the submission or a vote, the vote was lost, the execution failed, or none of this happened \
+         in time. With `fails`, the proposal must instead end for a reason that contains that text.";
     ExpectEvidence = "expect/evidence", Network,
         "the chain did not notice a double sign",
         "No block held evidence against the validator in time, or a Cosmos SDK chain did not tombstone it. A twin \

@@ -37,6 +37,12 @@ pub enum ExpectScope<'a> {
 }
 
 impl Expect {
+    /// Returns whether later templates can read the tested value, if the step has an ID.
+    #[must_use]
+    pub fn keeps_value(&self) -> bool {
+        matches!(self.condition, Condition::Response(..)) && self.window != Window::Never
+    }
+
     /// Returns the nodes on which the judge evaluates the expectation.
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {

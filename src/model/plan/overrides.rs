@@ -40,8 +40,15 @@ pub struct Overrides {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub config_templates: BTreeMap<String, Value>,
     /// The initial balance of each funded account, in the chain's own notation, by account name. It is empty for the
-    /// account of a service, which gets the same balance as trialnet's own.
+    /// account of a service and for one without a `balance`, which get the same balance as trialnet's own.
     pub accounts: IndexMap<String, String>,
+    /// The mnemonic or the address of each account that the scenario brings, by account name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub account_sources: BTreeMap<String, AccountSource>,
+    /// Whether the keys of the other `accounts` and of the nodes' operators derive from generated mnemonics. A state of
+    /// format 2 or earlier has keys without any.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_mnemonics: bool,
     /// The settings of all nodes.
     pub network: ProcessSettings,
     /// The settings of the nodes that run a version, by version name.
@@ -61,6 +68,16 @@ impl Overrides {
             .chain(self.groups.get(&node.group))
             .chain(self.upgrades.get(&node.name).into_iter().flatten())
     }
+}
+
+/// The origin of an account that trialnet does not generate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AccountSource {
+    /// The words of a BIP-39 mnemonic.
+    Mnemonic(String),
+    /// An address in the chain's notation. Trialnet has no key for it.
+    Address(String),
 }
 
 /// A genesis file on the host that is too large for the plan.

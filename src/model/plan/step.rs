@@ -63,6 +63,12 @@ impl Step {
         }
     }
 
+    /// Returns whether `id` is that of a step without an `id`, such as `step-3`. Templates cannot read its result.
+    #[must_use]
+    pub fn is_default_id(id: &str) -> bool {
+        id.strip_prefix("step-").is_some_and(|number| number.parse::<usize>().is_ok())
+    }
+
     /// Whether later steps may run although this step's action or expectation has failed.
     #[must_use]
     pub const fn may_fail(&self) -> bool {
@@ -174,6 +180,8 @@ pub enum Action {
     Resource(crate::kubernetes::objects::ResourceCheck),
     /// Sends one transaction.
     Tx(Tx),
+    /// Submits a governance proposal, has the validators vote, and waits for the result.
+    Propose(crate::plan::governance::Propose),
     /// Waits until an earlier step that runs in the background has finished.
     Join {
         /// The background step's id.
@@ -323,6 +331,36 @@ pub struct Tx {
     pub body: TxBody,
     /// The node to which the transaction is sent.
     pub node: NodeName,
+    /// The account or the node's operator that signs a payment, a deployment or a call; `None` for an account that only
+    /// this step uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// A part of the error with which the chain must reject the transaction; `None` if it must succeed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fails: Option<String>,
+}
+
+impl Tx {
+    /// Creates a transaction that must succeed.
+    pub fn new(id: impl Into<String>, body: TxBody, node: impl Into<NodeName>) -> Self {
+        Self {
+            id: id.into(),
+            body,
+            node: node.into(),
+            from: None,
+            fails: None,
+        }
+    }
+
+    /// Returns the name of the account or the node whose key the scenario has chosen to sign with.
+    #[must_use]
+    pub fn signer(&self) -> Option<&str> {
+        match &self.body {
+            TxBody::Messages(messages) => Some(&messages.from),
+            TxBody::Transfer(transfer) => Some(&transfer.from),
+            _ => self.from.as_deref(),
+        }
+    }
 }
 
 /// The payload of a transaction.
@@ -346,15 +384,35 @@ pub enum TxBody {
     Messages(Messages),
     /// Sends tokens to another network.
     Transfer(crate::plan::ibc::Transfer),
+    /// Sends tokens to an account of this network.
+    Payment {
+        /// The name of an account or a node, or the template of an address.
+        to: String,
+        /// The tokens, in the chain's notation of a balance.
+        amount: String,
+    },
 }
 
 /// The messages of one transaction, in the chain's JSON format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Messages {
-    /// The name of the scenario's account that signs the transaction and pays its fee.
+    /// The name of the scenario's account, or of the node whose operator, signs the transaction and pays its fee.
     pub from: String,
     /// A message, a list of messages, or the JSON text of either. Every string is a template.
     pub template: serde_json::Value,
+}
+
+impl Messages {
+    /// The size in bytes of the largest file in a message. In Base64, it fits into a request to CometBFT.
+    pub const MAX_FILE: u64 = 700 << 10;
+
+    /// Returns the absolute path, if this part of a template is `{ file = PATH }` and so stands for a file's bytes.
+    #[must_use]
+    pub fn file_of(part: &serde_json::Value) -> Option<&std::path::Path> {
+        let table = part.as_object().filter(|table| table.len() == 1)?;
+        let path = std::path::Path::new(table.get("file")?.as_str()?);
+        path.is_absolute().then_some(path)
+    }
 }
 
 /// A contract call.

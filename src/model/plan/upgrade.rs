@@ -55,6 +55,10 @@ pub struct Upgrade {
     /// The most nodes that the upgrade may take down at once; validation checks that the chain keeps its quorum without
     /// that many. With `None`, a whole batch may be down even if that halts the chain.
     pub max_unavailable: Option<usize>,
+    /// The names of the module versions and parameters that the upgrade may change; `None` for any. A name covers all
+    /// that continue it after a dot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<Vec<String>>,
 }
 
 /// A swap of consensus keys between a validator and another node.

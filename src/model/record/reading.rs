@@ -122,6 +122,9 @@ impl Predicate {
 
 impl fmt::Display for Predicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::default() {
+            return f.write_str("has a value");
+        }
         let parts = [
             self.equals.as_ref().map(|value| format!("equal to {value}")),
             self.at_least.as_ref().map(|min| format!("at least {}", text_of(min))),

@@ -120,7 +120,20 @@ function upgradeTable() {
   }));
   if (!rows.length) return null;
   const mixed = (report.mixed_versions ?? []).map((one) => h("p", {}, `${one.versions.join(" and ")}: ${formatTime(one.from_ms)} to ${one.to_ms === null ? "the end" : formatTime(one.to_ms)}`));
-  return section("upgrades", "Upgrades", table(["upgrade", "node", "versions", "started", "→ replaced", "→ verified", "reported version", "migration", "→ gate", ""], rows, [3, 4, 5, 7, 8]), mixed);
+  return section("upgrades", "Upgrades", table(["upgrade", "node", "versions", "started", "→ replaced", "→ verified", "reported version", "migration", "→ gate", ""], rows, [3, 4, 5, 7, 8]), mixed, report.upgrades.flatMap(releaseNote));
+}
+
+function releaseNote({ id, release }) {
+  if (!release) return [];
+  const binary = (role, one) => [role, one.version, one.reported || "–", h("code", {}, one.checksums.join(" ") || "–")];
+  const changes = release.changes?.Ok?.map((one) => [one.name, one.old ?? "–", one.new ?? "–"]);
+  const summary = release.changes?.Err ? ` The changes are unknown: ${release.changes.Err}` : changes?.length === 0 ? " No module version and no parameter changed." : "";
+  return [
+    h("h3", {}, `Release note of ${id}`),
+    h("p", {}, `The chain made no block for ${formatDuration(release.downtime)}${release.height === null ? "" : ` at height ${release.height}`}.${summary}`),
+    table(["binary", "name", "reported version", "SHA-256"], [binary("old", release.old), binary("new", release.new)], []),
+    ...(changes?.length ? [table(["module version or parameter", "before", "after"], changes, [])] : []),
+  ];
 }
 
 const stepState = (step) => step.state !== "not-reached" ? spaced(step.state) : step.began_ms === null ? (data.progress === "live" ? "pending" : "not run") : data.progress === "live" ? "running" : "incomplete";

@@ -5,11 +5,12 @@ use std::cmp::Reverse;
 use itertools::Itertools as _;
 use trialnet_model::duration::{format_seconds, format_short};
 use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_model::record::release::ReleaseNote;
 use trialnet_model::verdict::{Coverage, FaultReport, FinalityReport, MoveReport, Report, UpgradeReport};
 use trialnet_model::{Action, Invariant, Ms, Plan, Step, count};
 
 use crate::node_names::format_node_names;
-use crate::text::prefixed;
+use crate::text::{ellipsize, prefixed};
 use crate::time::elapsed;
 
 /// Says how many heights two nodes have reported: `98 of 100 heights (98 %) compared on at least two nodes`.
@@ -134,6 +135,24 @@ pub(super) fn format_migrations(UpgradeReport { id, nodes, .. }: &UpgradeReport)
     if text.is_empty() {
         return None;
     }
+    Some(format!("{id}: {text}"))
+}
+
+/// Formats the downtime of a release: `v2: 4.1s at height 27`.
+pub(super) fn format_downtime(id: &str, note: &ReleaseNote) -> String {
+    format!("{id}: {}{}", format_seconds(note.downtime), prefixed(" at height ", note.height))
+}
+
+/// Formats what a release has changed: `v2: modules.bank 4 → 5`. Lists only the first changes unless `is_full`.
+pub(super) fn format_changes(id: &str, note: &ReleaseNote, is_full: bool) -> Option<String> {
+    let text = match note.changes.as_ref()? {
+        Err(reason) => format!("unknown ({reason})"),
+        Ok(changes) if changes.is_empty() => "no module version and no parameter".to_owned(),
+        Ok(changes) => {
+            let all = changes.iter().map(|change| ellipsize(&change.to_string(), 70).to_string());
+            trialnet_model::list(&all.collect_vec(), if is_full { usize::MAX } else { 3 })
+        }
+    };
     Some(format!("{id}: {text}"))
 }
 

@@ -47,6 +47,11 @@ impl<'a> Analyzer<'a> {
         }
     }
 
+    /// Checks that the chain can commit the proposal and the votes of a `propose` step.
+    pub(super) fn check_proposal(&mut self, step: &Step) {
+        self.check_progress(step, RequiredProgress::new("propose", step.index));
+    }
+
     pub(super) fn check_expectation(&mut self, step: &Step, expect: &Expect) {
         let waits = matches!(expect.window, Window::Within(_) | Window::For(_));
         let eventually = matches!(expect.window, Window::Within(_));

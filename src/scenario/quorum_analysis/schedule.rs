@@ -71,6 +71,7 @@ fn estimate_length(plan: &Plan, step: &Step, start: Ms) -> Option<Ms> {
         Action::Wait(time) => Some(*time),
         Action::Load(load) => load.duration,
         Action::Fault(fault) if fault.duration == FaultDuration::Immediate => None,
+        Action::Tx(tx) if tx.fails.is_some() => None,
         Action::Fault(_) | Action::Heal { .. } | Action::Tx(_) => Some(Ms(0)),
         Action::Expect(expect) => match (&expect.condition, expect.window) {
             (_, Window::For(time)) => Some(time),

@@ -274,7 +274,7 @@ tables! {
     }
 
     /// Expects a transaction to be committed at the same height on every node.
-    ExpectTx "`tx`" {
+    ExpectTx "`expect.tx`" {
         /// ID of the `tx` step. Default: the latest one.
         of: String,
         /// Time within which the transaction must be committed. Default: `timeouts.start`.

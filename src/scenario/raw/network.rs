@@ -46,8 +46,9 @@ tables! {
         /// Genesis fields to set, and a genesis file to start from.
         genesis: Genesis,
         /// Accounts to fund in the genesis: the balance of each by name, such as { alice = "1000stake" } or
-        /// { alice = "5ether" }. Templates see their keys and addresses as `accounts`.
-        accounts: Named<String>,
+        /// { alice = "5ether" }, or a table for an account of your own. Templates see their keys and addresses as
+        /// `accounts`.
+        accounts: Named<Account>,
         /// A custom ABCI application that replaces the built-in one. It runs next to each node and listens on a
         /// Unix socket. CometBFT only.
         app: App,
@@ -65,6 +66,17 @@ tables! {
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
         attach: Attach,
         ..process: ProcessSettings,
+    }
+
+    /// An account that the genesis funds. Without `mnemonic` and `address`, trialnet generates its mnemonic.
+    AccountTable "an account" {
+        /// The tokens in the genesis, such as "1000stake" or "5ether". Default: enough for any test.
+        balance: String,
+        /// The BIP-39 words of a wallet, whose first account this is. Pass them as a `secret` parameter unless they
+        /// are public.
+        mnemonic: String,
+        /// The address of an account that only receives.
+        address: String,
     }
 
     /// The saved state of a network: the data and the keys of its nodes and services.
@@ -178,6 +190,25 @@ tables! {
         components: Named<Executable>,
         ..executable: Executable,
         ..process: ProcessSettings,
+    }
+}
+
+/// An entry of `accounts`: a table, or a string that stands for its `balance`.
+pub(crate) struct Account(pub(crate) AccountTable);
+
+impl Read for Account {
+    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
+        if let DeValue::Table(_) = from.value {
+            return AccountTable::read(from, out).map(Self);
+        }
+        Some(Self(AccountTable {
+            balance: Some(from.read(out)?),
+            ..AccountTable::default()
+        }))
+    }
+
+    fn schema(definitions: &mut Definitions) -> Value {
+        json!({ "anyOf": [String::schema(definitions), AccountTable::schema(definitions)] })
     }
 }
 

@@ -19,6 +19,17 @@ const GUESSES: &[(&[&str], &str, &str)] = &[
     (&["loss"], "packet_loss", "packet_loss = { percent = 10 }"),
     (&["clock"], "clock_skew", ""),
     (&["disk"], "disk_delay", ""),
+    (
+        &["proposal", "gov", "governance", "vote"],
+        "propose",
+        "propose.params.staking.max_validators = 150",
+    ),
+    (
+        &["error", "rejected", "fails_with"],
+        "fails",
+        r#"fails = "insufficient funds""#,
+    ),
+    (&["messages", "msg", "msgs"], "message", ""),
     (&["sleep"], "wait", r#"wait = "5s""#),
     (&["exec", "command"], "run", r#"run = { command = "./check.sh" }"#),
     (&["assert", "check"], "expect", "expect.progress = { blocks = 10 }"),
@@ -62,6 +73,10 @@ const GUESSES: &[(&[&str], &str, &str)] = &[
     (&["nodes", "count", "size"], "validators", ""),
 ];
 
+/// The help for any other way to say that a transaction must fail.
+pub(crate) const EXPECT_REJECTION: &str =
+    "to expect a rejection, give the `tx` step a part of the error: `tx.fails = \"insufficient funds\"`";
+
 /// Keys that belong elsewhere, as (title of the table, key, advice). An empty title stands for any table.
 const MISPLACED: &[(&str, &str, &str)] = &[
     (
@@ -80,6 +95,13 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "nodes",
         "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` is in `of`",
     ),
+    (
+        "`expect.tx`",
+        "fails",
+        EXPECT_REJECTION,
+    ),
+    ("`expect.tx`", "code", EXPECT_REJECTION),
+    ("`expect.tx`", "error", EXPECT_REJECTION),
     (
         "`restart`",
         "for",

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use toml::de::DeValue;
 use trialnet_model::Ms;
+use trialnet_model::plan::governance::Vote;
 use trialnet_model::plan::upgrade::{OnFailure, Strategy};
 
 use super::expect::Expect;
@@ -78,6 +79,8 @@ tables! {
         run: Run,
         /// Sends one transaction.
         tx: Tx,
+        /// Cosmos SDK: submits a governance proposal, votes with the validators, and waits until it has been executed.
+        propose: Propose,
         /// Makes a node mine blocks, on a chain whose definition has a `mine` request.
         mine: Mine,
         /// Waits for a background step to finish.
@@ -206,15 +209,15 @@ tables! {
         /// Restarts only this component of each node, for example "execution", while the others keep running. `to` must
         /// change only this component's program. Default: all components.
         component: String,
-        /// How the nodes are divided into batches. Default: "rolling".
+        /// How the nodes are divided into batches. Default: "at-height" with `plan`, and otherwise "rolling".
         strategy: Strategy,
         /// The height at which the nodes halt. Only with `strategy = "at-height"`. With `plan`, it can be relative:
-        /// "+20" is 20 blocks above the chain's height when the step starts.
+        /// "+20" is 20 blocks above the chain's height when the step starts. Default with `plan`: soon after the vote.
         height: UpgradeHeight,
         /// Name of the upgrade plan to propose through on-chain governance. It must match the name of the upgrade
         /// handler in the new binary. Only with `strategy = "at-height"`. All nodes halt at `height` and keep serving
-        /// RPC. Without `to` or new settings, no node is upgraded and the chain stays halted. Without `height`, it
-        /// names the plan of an earlier step, at which `nodes` halt while they replay the chain.
+        /// RPC. Without `to` or new settings, no node is upgraded and the chain stays halted. Without `height`, the
+        /// name of an earlier step's plan means that `nodes` halt at it while they replay the chain.
         plan: String,
         /// Whether each node replaces its own binary at the height of `plan`, as under Cosmovisor. Trialnet restarts
         /// nothing. Requires `expect_version`. Default: false.
@@ -225,6 +228,9 @@ tables! {
         /// The `info` of `plan`: a text, or a table that is sent as JSON. Cosmovisor downloads the binaries that it
         /// names. Default: none.
         info: serde_json::Value,
+        /// Cosmos SDK: the module versions and parameters that the upgrade may change, such as "modules.bank" or
+        /// "params.staking". Any other change fails the step. Default: any.
+        changes: Vec<At<String>>,
         /// Number of nodes per batch. Required with `strategy = "batch"`. With "canary", it applies to the batches
         /// after the first node and defaults to 1.
         batch: u64,
@@ -382,10 +388,15 @@ tables! {
         blocks: u64,
     }
 
-    /// Sends one transaction: `value`, `power`, `code`, `call`, `message` or `transfer`.
+    /// Sends one transaction: `value`, `amount`, `power`, `code`, `call`, `message` or `transfer`. Later templates read
+    /// its result as `steps.ID`.
     Tx "`tx`" {
         /// A `key=value` transaction for the chain's built-in key-value application.
         value: String,
+        /// Sends tokens, such as "500stake" or "1ether". Requires `to`.
+        amount: String,
+        /// The recipient of `amount`: the name of an account or a node, or the template of an address.
+        to: String,
         /// Changes a validator's voting power.
         power: TxPower,
         /// Deploys an Ethereum contract: its creation bytecode, as hex with a `0x` prefix.
@@ -395,14 +406,35 @@ tables! {
         /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
         input: String,
         /// Cosmos SDK: a message of any module, as a table with the key `@type`; a list of messages; or the JSON text
-        /// of either. Strings are templates. Requires `from`.
+        /// of either. Strings are templates, `{ file = "./PATH" }` stands for a file's bytes, and the field for the
+        /// signer may be omitted. Requires `from`.
         message: serde_json::Value,
         /// Cosmos SDK: sends tokens to another network over IBC.
         transfer: Transfer,
-        /// The account in `network.accounts` that signs `message` and pays the fee.
+        /// The account in `network.accounts`, or the node whose operator, signs `message`, `amount`, `code` or `call`
+        /// and pays the fee. Default, except for `message`: a funded account of this step.
         from: String,
+        /// Expects the chain to reject the transaction with an error that contains this text, such as "insufficient
+        /// funds". The step then waits for the result.
+        fails: String,
         /// The node that receives the transaction. Default: the first started node without an active fault.
         node: String,
+    }
+
+    /// A governance proposal with `params`, `message` or both. Later templates read `steps.ID.proposal_id`.
+    Propose "`propose`" {
+        /// The parameters to change, by module, such as { staking.max_validators = 150 }. The others keep their values.
+        /// Strings are templates.
+        params: serde_json::Value,
+        /// The messages to execute, in the form of `tx.message`. Their authority may be omitted.
+        message: serde_json::Value,
+        /// The votes by node or group name, such as { validator-0 = "no" }. Default: "yes".
+        votes: Named<Vote>,
+        /// Whether the proposal is expedited. Requires Cosmos SDK 0.50 or later. Default: false.
+        expedited: bool,
+        /// Expects the proposal not to take effect, for a reason that contains this text: "rejected" for a lost vote,
+        /// or a part of the chain's error.
+        fails: String,
     }
 
     /// Changes a validator's voting power.
@@ -450,7 +482,7 @@ impl Chaos {
     }
 }
 
-keywords!(impl Strategy, OnFailure);
+keywords!(impl Strategy, OnFailure, Vote);
 
 /// The `rate` of a load: transactions per second, or a ramp.
 pub(crate) enum Rate {

@@ -138,7 +138,7 @@ fn check_genesis(chain: &dyn Chain, running: &Plan, extended: &Plan) -> Result<(
 fn check_order(plan: &Plan, planned_steps: usize) -> Result<(), Box<Problem>> {
     let mut changes = BTreeSet::new();
     changes.extend(plan.upgrades().map(|(step, _)| step.index));
-    changes.extend(plan.proposals().map(|(step, ..)| step.index));
+    changes.extend(plan.proposers().map(|(step, _)| step.index));
     changes.extend(plan.power_changes().map(|(step, ..)| step.index));
     changes.extend(
         plan.steps

@@ -8,7 +8,7 @@ mod gateways;
 pub(crate) mod initial_data;
 pub(crate) mod kubernetes;
 pub(crate) mod manifests;
-mod overrides;
+pub(crate) mod overrides;
 mod patches;
 mod publish;
 mod ready_made;

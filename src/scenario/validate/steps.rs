@@ -11,7 +11,9 @@ mod latency;
 mod membership;
 mod mining;
 pub(crate) mod network_choice;
+mod messages;
 mod objects;
+mod propose;
 pub(crate) mod references;
 mod repeat;
 mod run;
@@ -175,7 +177,7 @@ fn validate_step(
     }
     let during = (step.during.as_ref()).and_then(|id| validate_during(ctx, timeline, id, &action, out));
     let id = match &action {
-        Action::Fault(_) | Action::Load(_) | Action::Tx(_) | Action::Upgrade(_) | Action::Membership(_) => {
+        Action::Fault(_) | Action::Load(_) | Action::Tx(_) | Action::Propose(_) | Action::Upgrade(_) | Action::Membership(_) => {
             Some(ctx.id.clone())
         }
         _ => step.id.value(),
@@ -329,6 +331,7 @@ fn validate_action(
         "wait" => validate_wait(ctx, timeline, step.wait.as_ref()?, out),
         "load" => validate_load(ctx, timeline, step.load.as_ref()?, out),
         "tx" => validate_tx(ctx, timeline, step.tx.as_ref()?, out),
+        "propose" => self::propose::validate_propose(ctx, timeline, step.propose.as_ref()?, out),
         "mine" => self::mining::validate_mine(ctx, timeline, step.mine.as_ref()?, out),
         "run" => validate_run(ctx, timeline, step.run.as_ref()?, out),
         "join" => validate_join(ctx, timeline, step.join.as_ref()?, out),

@@ -56,6 +56,18 @@ fn add_inputs(builder: &mut Builder<'_>, features: &Features) {
     }
 }
 
+/// Gives a candidate a generated load if its nodes ever run different versions side by side. Versions disagree only
+/// about the transactions that they both execute.
+pub(super) fn add_load_for_mixed_versions(builder: &mut Builder<'_>, features: &Features) {
+    let plan = &builder.plan;
+    let nodes = &plan.network.nodes;
+    let starts_mixed = nodes.iter().any(|node| node.version != nodes[0].version);
+    let becomes_mixed = plan.upgrades().any(|(_, upgrade)| upgrade.to != plan.network.version && upgrade.max_batch_size() < nodes.len());
+    if (starts_mixed || becomes_mixed) && features.has(GENERATED_LOAD) && plan.generated_loads().next().is_none() {
+        try_set(builder, GENERATED_LOAD, "load", json!({ "generate": true }));
+    }
+}
+
 fn is_drawn(builder: &mut Builder<'_>, features: &Features, name: &str) -> bool {
     builder.rng.one_in(ODDS) && features.has(name)
 }

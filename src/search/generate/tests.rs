@@ -175,6 +175,23 @@ fn only_features_that_a_definition_can_run_are_available() {
 }
 
 #[test]
+fn a_rolling_upgrade_always_has_a_generated_load() {
+    let text = "[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 4\n\
+                [explore]\nupgrades = ['wasmd-0.55.2']";
+    let generator = generator_of(text, BackendKind::Memory).unwrap();
+    let mut rolling = 0;
+    for candidate in (0..30).map(|seed| generator.generate(seed)) {
+        let scenario = generator.base().load(&candidate, None).unwrap();
+        let plan = scenario.plan.first();
+        if plan.upgrades().any(|(_, upgrade)| upgrade.halt.is_none() && upgrade.to != plan.network.version) {
+            rolling += 1;
+            assert!(plan.generated_loads().next().is_some(), "{}", scenario.text);
+        }
+    }
+    assert!(rolling >= 3, "{rolling}");
+}
+
+#[test]
 fn candidates_have_generated_inputs_and_coordinated_upgrades() {
     let text = "[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 4\n\
                 [versions]\nnew = { binary = 'b', reported_version = '2' }\n[explore]\nplans.'v0.60' = 'new'";

@@ -12,7 +12,7 @@ use trialnet_model::random::SeededRng;
 
 use super::actors::Actor;
 use super::facts::{Fact, Facts};
-use super::schema::Schema;
+use crate::cosmos::schema::Schema;
 
 /// The most tokens in a plain amount: a thousandth of one unit of voting power. Boundary values exceed any balance.
 pub(super) const MAX_AMOUNT: u64 = 1000;

@@ -19,7 +19,7 @@ use trialnet_rpc::{CometClient, Rpc, RpcError};
 use super::RETRY_DELAY;
 use super::actors::{Actor, Symbols};
 use super::facts::Fact;
-use super::schema::Schema;
+use crate::cosmos::schema::Schema;
 use super::search::{Attempt, Search, name_of, shorten_error};
 use crate::cosmos::accounts::denom;
 use crate::cosmos::fee::{GasPrices, with_market_price};

@@ -28,7 +28,7 @@ use trialnet_tasks::try_join_all;
 use super::RETRY_DELAY;
 use super::actors::Actor;
 use super::facts::Fact;
-use super::schema::{self, Schema, path_of};
+use crate::cosmos::schema::{self, Schema, path_of};
 use super::search::{Attempt, Search, name_of};
 use crate::cosmos::accounts::operator;
 use crate::cosmos::proto;

@@ -15,7 +15,7 @@ use trialnet_rpc::{CometClient, RpcError};
 use super::actors::{Actor, list_foreign_addresses, map_strings};
 use super::builder::{Builder, Sources};
 use super::facts::{Fact, Facts};
-use super::schema::{self, Schema, module_of};
+use crate::cosmos::schema::{self, Schema, module_of};
 use crate::cosmos::accounts::denom;
 use crate::cosmos::expected_sequence;
 

@@ -14,7 +14,7 @@ use super::actors::{Actor, Symbols, list_foreign_addresses};
 use super::facts::Fact;
 use super::list_flags;
 use super::reads::list_lost_elements;
-use super::schema::{Schema, module_of};
+use crate::cosmos::schema::{Schema, module_of};
 use super::search::{Search, shorten_error};
 
 /// Returns the schema of a module that no chain has.

@@ -233,6 +233,12 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             old.overrides.accounts.get(name).cloned(),
         ));
     }
+    for (name, source) in &own.overrides.account_sources {
+        // The message must not show the words.
+        if old.overrides.account_sources.get(name) != Some(source) {
+            return Some(format!("the account `{name}` has another mnemonic or address in the saved state"));
+        }
+    }
     let genesis_values = |network: &Network| {
         let mut values = network.config.clone();
         values.retain(|key, _| chain.configuration().is_in_genesis(key));

@@ -1,8 +1,9 @@
-//! Validates a scenario's additions to its network: chain ID, accounts, genesis, and `env`, `args` and `files`.
+//! Validates a scenario's additions to its network: chain ID, genesis, and `env`, `args` and `files`.
+
+pub(crate) mod accounts;
 
 use std::collections::BTreeSet;
 
-use trialnet_chain::accounts::{GENESIS_ALLOC, parse_wei};
 use trialnet_chain::network::{NETWORK_ID, check_network_id};
 use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_accounts, import_genesis_template};
 use trialnet_model::codes::scenario as code;
@@ -33,16 +34,7 @@ pub(super) fn apply_genesis_settings(net: &mut CheckedNetwork, network: &raw::Ne
         }
         net.plan.network.overrides.chain_id = Some(id.value.clone());
     }
-    if let Some(accounts) = &network.accounts {
-        check_accounts(net, chain, accounts, out);
-        for (name, balance) in &accounts.0 {
-            net.plan
-                .network
-                .overrides
-                .accounts
-                .insert(name.value.clone(), balance.value.clone());
-        }
-    }
+    accounts::apply_accounts(net, chain, network.accounts.as_ref(), out);
     let Some(genesis) = &network.genesis else { return };
     let is_generic = chain.definition(&net.plan.network).genesis.is_some();
     if net.plan.network.definition.is_some() && !is_generic {
@@ -70,30 +62,6 @@ fn require_variable<T>(net: &CheckedNetwork, name: &str, key: &At<T>, out: &mut 
         let message = format!("no template of the chain definition uses `{name}`");
         let help = "use the variable in the definition, or remove this key";
         out.report(code::NO_EFFECT, &key.key, message, "no effect", help);
-    }
-}
-
-fn check_accounts(net: &CheckedNetwork, chain: &dyn Chain, accounts: &At<Named<String>>, out: &mut Reporter<'_>) {
-    let funding = chain.capabilities().accounts;
-    let is_in_wei = uses_variable(net, GENESIS_ALLOC);
-    if !is_in_wei {
-        require_variable(net, "accounts", accounts, out);
-        if funding.is_none() && net.plan.network.definition.is_none() {
-            out.reject_on_chain::<()>(&accounts.key, "this chain has no account balances", "remove `accounts`");
-        }
-    }
-    for (name, balance) in &accounts.0 {
-        out.check_name("account name", name, 40);
-        let checked = match funding {
-            _ if is_in_wei => parse_wei(balance).map(drop),
-            Some(funding) => funding.check_balance(balance),
-            // Only the definition's templates know the format.
-            None => Ok(()),
-        };
-        if let Err(help) = checked {
-            let message = format!("invalid balance \"{balance}\"");
-            out.report(code::GENESIS, &balance.at, message, "invalid amount", help);
-        }
     }
 }
 

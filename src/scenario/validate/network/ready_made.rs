@@ -260,7 +260,7 @@ pub(super) fn check_steps(net: &CheckedNetwork, span: &Span, out: &mut Reporter<
         return;
     }
     let plan = &net.plan;
-    let subject = if let Some(step) = plan.steps.iter().find(|step| needs_account(plan, step)) {
+    let subject = if let Some(step) = plan.steps.iter().find(|step| needs_account(step)) {
         format!("step {}", step.index + 1)
     } else if !plan.network.overrides.accounts.is_empty() {
         "`accounts` or a service".to_owned()
@@ -274,11 +274,11 @@ pub(super) fn check_steps(net: &CheckedNetwork, span: &Span, out: &mut Reporter<
 }
 
 /// Returns whether `step` uses one of trialnet's accounts.
-fn needs_account(plan: &Plan, step: &Step) -> bool {
+fn needs_account(step: &Step) -> bool {
     match &step.action {
         Action::Tx(_) | Action::Load(_) | Action::Membership(_) => true,
         Action::Expect(Expect { condition, .. }) => matches!(condition, Condition::Evidence { .. }),
-        _ => plan.proposals().any(|(proposing, ..)| proposing.index == step.index),
+        _ => step.proposer().is_some(),
     }
 }
 

@@ -5,7 +5,7 @@
 //! | [`prepare_config_keys`] | before the network's templates | the `config` keys of upgrades, which may add ports |
 //! | [`prepare_for_sent_steps`] | when the nodes are known | the resources that `[prepare]` lists |
 //! | [`prepare_fault_nodes`] | when the links are known | twins and their links |
-//! | [`prepare_for_step`] | before each step | built-in versions, and metrics for `expect.metric` |
+//! | [`prepare_for_step`] | before each step | built-in versions, the EVM, and metrics for `expect.metric` |
 //! | [`prepare_for_upgrades`] | after the last step | halt heights, and the metrics port of an upgrade |
 //!
 //! The validation of a step cannot change the network, because it has only a shared reference to it.
@@ -126,8 +126,8 @@ pub(super) fn prepare_fault_nodes(net: &mut CheckedNetwork, raw: &raw::Scenario,
     link_twins(net, twin_peers, out);
 }
 
-/// Adds the built-in version that `step` moves nodes to. If the step reads the chain's metrics, turns them on unless
-/// the scenario configures them.
+/// Adds the built-in version that `step` moves nodes to. If the step needs the chain's metrics or its EVM, turns them
+/// on unless the scenario configures them.
 pub(crate) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
     if !is_own_step(net, step) {
         return;
@@ -136,6 +136,11 @@ pub(crate) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
         && let Some(version) = &upgrade.to
     {
         add_version(net, version);
+    }
+    if step.tx.as_ref().is_some_and(|tx| tx.code.is_some())
+        && let Some(key) = net.chain.and_then(|chain| chain.info().evm_key)
+    {
+        net.plan.network.config.entry(key.to_owned()).or_insert(true.into());
     }
     let applied = step.apply.iter().map(|apply| &apply.effect);
     let patched = step.patch.iter().map(|patch| &patch.effect);

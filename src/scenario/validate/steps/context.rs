@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::{Action, Capability, Ms, Plan, Step, Timeouts};
 use trialnet_template::{PLACEHOLDER, Variables};
 
@@ -214,15 +215,33 @@ impl StepContext<'_> {
     ) -> Option<Variables> {
         let variables = self.net.placeholder_variables(node)?;
         let earlier = self.steps.ids.before(self.index).iter();
-        let finished = earlier.filter(|step| step.action == "run" && !self.may_be_running(step));
-        let steps: Value = finished
-            .map(|step| (&step.id, json!({ "stdout": PLACEHOLDER, "stderr": PLACEHOLDER })))
+        let named = earlier.filter(|step| !Step::is_default_id(&step.id) || step.action == "run");
+        let steps: Value = named
+            .filter_map(|step| Some((&step.id, self.placeholder_result(step)?)))
             .collect();
         let networks = self.net.networks.all.iter().filter(|network| includes(network));
         let networks: Option<Vec<_>> = networks
             .map(|network| Some((network.name.clone(), network.variables.clone()?)))
             .collect();
         Some(variables.with("steps", &steps).with_networks(networks?))
+    }
+
+    /// Returns the fields that templates can read of an `earlier` step, if it has a result by now.
+    fn placeholder_result(&self, earlier: &NamedStep) -> Option<Value> {
+        let action = self.plan.step_at(earlier.index).map(|step| &step.action);
+        let fields: &[&str] = match (earlier.action.as_str(), action) {
+            ("run", _) => &["stdout", "stderr"],
+            ("tx", Some(Action::Tx(tx))) if tx.fails.is_some() => &["error"],
+            ("tx", _) if self.plan.network.queries().is_none_or(Queries::can_find_tx) => {
+                &["hash", "height", "gas_used", "events", "contract"]
+            }
+            ("propose", _) => &["proposal_id", "error"],
+            ("expect", Some(Action::Expect(expect))) if !expect.keeps_value() => return None,
+            ("expect", Some(Action::Resource(_))) => return None,
+            ("expect", _) => &["value"],
+            _ => return None,
+        };
+        (!self.may_be_running(earlier)).then(|| fields.iter().map(|field| (*field, PLACEHOLDER)).collect())
     }
 
     fn may_be_running(&self, earlier: &NamedStep) -> bool {

@@ -6,7 +6,7 @@ use trialnet_model::{Action, Window};
 
 use super::context::StepContext;
 use crate::diag::nearest;
-use crate::raw::At;
+use crate::raw::{At, EXPECT_REJECTION};
 use crate::validate::reporter::Reporter;
 
 /// The actions after whose failure the run can continue.
@@ -29,7 +29,11 @@ pub(super) fn validate_fails_with(
 ) -> Option<FindingCode> {
     if !ACTIONS.contains(&ctx.action) {
         let message = format!("`fails_with` does not apply to `{}`", ctx.action);
-        let help = "declare a failure of the nodes on a `wait` step with `background = true` before this step";
+        let help = match ctx.action {
+            "tx" => EXPECT_REJECTION,
+            "propose" => "give the step a part of the reason: `propose.fails = \"rejected\"`",
+            _ => "declare a failure of the nodes on a `wait` step with `background = true` before this step",
+        };
         return out.reject(
             code::NO_EFFECT,
             &declared.key,

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
-use trialnet_model::{Action, Bounds, Capability, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Window};
+use trialnet_model::{Action, Bounds, Capability, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Step, TxBody, Window};
 
 use self::finality::expect_finality;
 use self::readings::{check_regex, expect_rpc};
@@ -149,7 +149,7 @@ fn validate_condition(
         "finality" => expect_finality(ctx, timeline, expect.finality.as_ref()?, out),
         "tx" => {
             let raw = expect.tx.as_ref()?;
-            let of = resolve_or_latest(ctx, &raw.of, RefKind::Tx, out).map(|of| of.value);
+            let of = resolve_or_latest(ctx, &raw.of, RefKind::Tx, out).and_then(|of| require_success(ctx, of, out));
             expect_within(ctx, timeline, of.map(|of| Condition::Tx { of }), &raw.within, out)
         }
         "packet" => {
@@ -174,6 +174,16 @@ fn validate_condition(
         "rpc" => expect_rpc(ctx, timeline, expect.rpc.as_ref()?, out),
         _ => expect_series(ctx, timeline, keyword, expect, out),
     }
+}
+
+/// Returns the ID of the `tx` step `of`, unless that step expects a rejection.
+fn require_success(ctx: &StepContext<'_>, of: At<String>, out: &mut Reporter<'_>) -> Option<String> {
+    if ctx.plan.find_tx(&of).is_none_or(|(_, tx)| tx.fails.is_none()) {
+        return Some(of.value);
+    }
+    let message = format!("the transaction of `{of}` is meant to fail, so it cannot be committed");
+    let help = "remove this step; a `tx` step with `fails` waits for its own result";
+    out.reject(code::TX, &of.at, message, "has `fails`", help)
 }
 
 /// Builds an expectation from a condition and a `within` timeout. Validates `within` even if `condition` is `None`.
@@ -339,7 +349,9 @@ fn require_balances(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -
         return out.reject_on_chain(span, "this chain has no account balances", help);
     };
     let overrides = &net.plan.network.overrides;
-    if !queries.sums_unknown_accounts() && (!overrides.accounts.is_empty() || overrides.genesis_file.is_some()) {
+    let is_payment = |step: &Step| matches!(&step.action, Action::Tx(tx) if matches!(tx.body, TxBody::Payment { .. }));
+    let has_recipients = !overrides.accounts.is_empty() || net.plan.steps.iter().any(is_payment);
+    if !queries.sums_unknown_accounts() && (has_recipients || overrides.genesis_file.is_some()) {
         let message = "this chain cannot list the recipients of the scenario's own accounts, so the sum is unknown";
         return out.reject_on_chain(span, message, help);
     }

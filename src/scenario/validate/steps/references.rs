@@ -77,7 +77,7 @@ pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Na
             continue;
         };
         let referable = FaultType::find(keyword).is_some()
-            || ["load", "tx", "upgrade", "rollback", "validators", "snapshot"].contains(&keyword)
+            || ["load", "tx", "propose", "upgrade", "rollback", "validators", "snapshot"].contains(&keyword)
             || ["scale", "apply", "patch"].contains(&keyword);
         let (id, at) = match &step.id {
             Some(id) => {

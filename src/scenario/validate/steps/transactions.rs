@@ -2,7 +2,6 @@
 
 use trialnet_chain::accounts::GENESIS_ALLOC;
 use trialnet_chain::network::NETWORK_ID;
-use trialnet_chain::parse_messages;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
@@ -13,13 +12,15 @@ use trialnet_template::PLACEHOLDER;
 use super::context::StepContext;
 use super::generated::{DEFAULT_GENERATED_RATE, is_generated, validate_generation};
 use super::membership::jail::require_not_jailed;
+use super::messages::{require_key, validate_messages};
 use super::references::{RefKind, resolve_ref};
 use super::select::{require_running, resolve_node, select_recipients};
 use super::timeline::Timeline;
-use crate::diag::{Problem, Span};
+use crate::diag::{Problem, Span, nearest};
 use crate::raw::OptionalKey as _;
 use crate::raw::{self, At, PresentKeys};
 use crate::validate::needs::{forbid_defined, reject_missing_query, require_of_network};
+use crate::validate::network::overrides::accounts::{check_amount, find_address_error, has_balances};
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
@@ -234,7 +235,7 @@ pub(super) fn validate_tx(
     check_call_input(input, &tx.present, out)?;
     let body = match tx
         .present
-        .among(&["value", "power", "code", "call", "message", "transfer"])
+        .among(&["value", "amount", "power", "code", "call", "message", "transfer"])
         .as_slice()
     {
         [("value", _)] => tx
@@ -242,6 +243,7 @@ pub(super) fn validate_tx(
             .value
             .as_ref()
             .and_then(|value| validate_tx_value(ctx.net, value, out)),
+        [("amount", _)] => validate_payment(ctx, tx, out),
         [("power", _)] => tx
             .power
             .as_ref()
@@ -258,18 +260,23 @@ pub(super) fn validate_tx(
         [_] => (tx.call.as_ref()).and_then(|call| validate_contract_call(ctx, call, input, out).map(TxBody::Call)),
         several => {
             let message = match several {
-                [] => "`tx` requires one of `value`, `power`, `message`, `transfer`, `code` or `call`",
-                _ => "`value`, `power`, `message`, `transfer`, `code` and `call` are mutually exclusive",
+                [] => "`tx` requires one of `value`, `amount`, `power`, `message`, `transfer`, `code` or `call`",
+                _ => "`value`, `amount`, `power`, `message`, `transfer`, `code` and `call` are mutually exclusive",
             };
             let help = "write `tx = { value = \"key=value\" }` or `tx = { power = { validator = \"validator-0\", \
                         to = 20 } }`";
             out.reject(code::TX, &ctx.key, message, "in this `tx`", help)
         }
     };
-    if let Some(from) = tx.from.as_ref().filter(|_| !tx.present.has("message")) {
-        let help = "add `message`, or remove `from`";
-        return out.reject(code::TX, &from.key, "`from` requires `message`", "no effect", help);
+    check_signer(ctx, tx, out)?;
+    if let Some(to) = tx.to.as_ref().filter(|_| !tx.present.has("amount")) {
+        let help = "add `amount`, or remove `to`";
+        return out.reject(code::TX, &to.key, "`to` requires `amount`", "no effect", help);
     }
+    let fails = match &tx.fails {
+        Some(fails) => check_rejectable(ctx, tx, &fails.key, out).and(Some(validate_fails(fails, out)?)),
+        None => None,
+    };
     let node = match &tx.node {
         Some(name) => {
             let node = resolve_node(ctx.net, name, out)?;
@@ -279,9 +286,9 @@ pub(super) fn validate_tx(
         None => *select_recipients(ctx, timeline, None, &ctx.key, out)?.first()?,
     };
     Some(Action::Tx(Tx {
-        id: ctx.id.clone(),
-        body: body?,
-        node: ctx.net.name(node),
+        from: tx.from.value().filter(|_| !tx.present.has("message")),
+        fails,
+        ..Tx::new(&ctx.id, body?, ctx.net.name(node))
     }))
 }
 
@@ -335,34 +342,94 @@ fn validate_tx_value(net: &CheckedNetwork, value: &At<String>, out: &mut Reporte
     out.reject(code::TX, &value.at, message, "expected `key=value`", help)
 }
 
-/// Validates `tx.message` and `tx.from`. Only the chain's binary can check the fields of a message.
+/// Validates `tx.message`, which needs a `from`.
 fn validate_tx_messages(
     ctx: &StepContext<'_>,
     message: &At<serde_json::Value>,
     from: Option<&At<String>>,
     out: &mut Reporter<'_>,
 ) -> Option<TxBody> {
-    if ctx.net.chain?.capabilities().messages.is_none() {
-        let help = "send a `value`, or call the chain's own tool in a `run` step";
-        return out.reject_on_chain(&message.key, "this chain does not take messages as JSON", help);
-    }
-    let rendered = check_template(&message.at, ctx.step_variables(None)?.render_json(message), out)?;
-    let is_complete = !rendered.as_str().is_some_and(|text| text.contains(PLACEHOLDER));
-    if let Some(reason) = parse_messages(rendered).err().filter(|_| is_complete) {
-        let help = "write `message = { \"@type\" = \"/cosmos.bank.v1beta1.MsgSend\", … }`";
-        return out.reject(code::TX, &message.at, reason, "invalid message", help);
-    }
-    let accounts = &ctx.plan.network.overrides.accounts;
-    let Some(from) = from.filter(|from| accounts.contains_key(&from.value)) else {
-        let at = from.map_or(&message.key, |from| &from.at);
+    let template = validate_messages(ctx, message, out)?;
+    let Some(from) = from else {
         let text = "`from` must name the account that signs";
         let help = "declare `accounts.alice = \"1000000stake\"` in `[network]`, and set `from = \"alice\"`";
-        return out.reject(code::TX, at, text, "no such account", help);
+        return out.reject(code::TX, &message.key, text, "needs `from`", help);
     };
-    Some(TxBody::Messages(Messages {
-        from: from.value.clone(),
-        template: message.value.clone(),
-    }))
+    let from = from.value.clone();
+    Some(TxBody::Messages(Messages { from, template }))
+}
+
+/// Validates `tx.amount` and `tx.to`.
+fn validate_payment(ctx: &StepContext<'_>, tx: &raw::Tx, out: &mut Reporter<'_>) -> Option<TxBody> {
+    let amount = tx.amount.as_ref()?;
+    if !has_balances(ctx.net) || !ctx.plan.network.queries().is_none_or(Queries::signs_ethereum_txs) {
+        return out.reject_on_chain(&amount.key, "this chain has no account balances", "send a `value`");
+    }
+    check_amount(ctx.net, "amount", amount, out)?;
+    let Some(to) = &tx.to else {
+        let help = "add `to`, with the name of an account or with an address";
+        return out.reject(code::TX, &amount.key, "`amount` requires `to`", "no recipient", help);
+    };
+    let rendered = check_template(&to.at, ctx.step_variables(None)?.render(to), out)?;
+    if !rendered.contains(PLACEHOLDER)
+        && account_names(ctx).all(|name| name != to.value)
+        && let Some(format) = find_address_error(ctx.net, &rendered)
+    {
+        let message = format!("`{to}` is neither an account nor an address");
+        let help = match nearest(to, &account_names(ctx).collect::<Vec<_>>()) {
+            Some(name) => format!("did you mean `{name}`?"),
+            None => format!("declare it in `network.accounts`, or {format}"),
+        };
+        return out.reject(code::TX, &to.at, message, "unknown recipient", help);
+    }
+    Some(TxBody::Payment {
+        to: to.value.clone(),
+        amount: amount.value.clone(),
+    })
+}
+
+/// Returns the names of the scenario's accounts, and of the nodes, which stand for their operators.
+fn account_names<'a>(ctx: &StepContext<'a>) -> impl Iterator<Item = &'a str> + Clone {
+    let network = &ctx.plan.network;
+    let nodes = network.nodes.iter().map(|node| &node.name);
+    network.overrides.accounts.keys().chain(nodes).map(String::as_str)
+}
+
+/// Checks that `tx.from` applies to the transaction, and names an account whose key trialnet has.
+fn check_signer(ctx: &StepContext<'_>, tx: &raw::Tx, out: &mut Reporter<'_>) -> Option<()> {
+    let Some(from) = &tx.from else { return Some(()) };
+    if !tx.present.has_any(&["message", "amount", "code", "call"]) {
+        let message = "`from` requires `message`, `amount`, `code` or `call`";
+        return out.reject(code::TX, &from.key, message, "no effect", "remove `from`");
+    }
+    if account_names(ctx).all(|name| name != from.value) {
+        let balance = if ctx.net.chain?.capabilities().messages.is_some() { "1000000stake" } else { "10ether" };
+        let help = format!("declare `accounts.{from} = \"{balance}\"` in `[network]`, or name a node");
+        let message = "`from` must name the account that signs";
+        return out.reject(code::TX, &from.at, message, "no such account", help);
+    }
+    require_key(ctx, from, out)
+}
+
+/// Validates the `fails` of a step, and returns its text.
+pub(super) fn validate_fails(fails: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
+    if fails.trim().is_empty() {
+        let help = "give a part of the error, so that no other failure passes";
+        return out.reject(code::BOUNDS, &fails.at, "`fails` must not be empty", "matches any error", help);
+    }
+    Some(fails.value.clone())
+}
+
+/// Checks that trialnet can tell whether the chain rejects this transaction.
+fn check_rejectable(ctx: &StepContext<'_>, tx: &raw::Tx, key: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    if tx.present.has("power") {
+        let message = "the quorum analysis relies on a change of voting power, so it cannot be meant to fail";
+        return out.reject(code::TX, key, message, "not with `power`", "remove `fails`");
+    }
+    if !ctx.plan.network.queries().is_none_or(Queries::can_find_tx) {
+        return reject_missing_query("tx", key, out);
+    }
+    Some(())
 }
 
 fn validate_tx_power(
@@ -413,6 +480,12 @@ fn validate_tx_power(
 
 /// Validates `tx.code`, the bytecode of a contract to deploy.
 fn validate_tx_code(net: &CheckedNetwork, code: &At<String>, out: &mut Reporter<'_>) -> Option<TxBody> {
+    if net.chain?.capabilities().messages.is_some() && !code.starts_with("0x") {
+        let message = "`code` is the bytecode of an Ethereum contract, in hex";
+        let help = "store a CosmWasm contract with `tx = { from = \"validator-0\", message = { \"@type\" = \
+                    \"/cosmwasm.wasm.v1.MsgStoreCode\", wasm_byte_code.file = \"./contract.wasm\" } }`";
+        return out.reject(code::TX, &code.at, message, "does not start with `0x`", help);
+    }
     require_contracts(net, code, out)?;
     Some(TxBody::Code(hex_digits(code, out)?))
 }
@@ -426,10 +499,13 @@ fn validate_contract_call(
 ) -> Option<Call> {
     require_contracts(ctx.net, call, out)?;
     resolve_ref(ctx, call, RefKind::Tx, out)?;
-    let named = ctx.plan.steps.iter().find_map(|step| match &step.action {
-        Action::Tx(Tx { id, body, .. }) if *id == call.value => Some(body),
-        _ => None,
-    });
+    let deployment = ctx.plan.find_tx(call).map(|(_, tx)| tx);
+    if ctx.action == "load" && deployment.is_some_and(|tx| tx.from.is_some()) {
+        let message = "a load can call only a contract whose address is known before the run";
+        let help = format!("remove `from` from the step `{call}`");
+        return out.reject(code::TX, &call.at, message, "deployed by another account", help);
+    }
+    let named = deployment.map(|tx| &tx.body);
     // A step that is missing from the plan has already been reported.
     if !matches!(named, None | Some(TxBody::Code(_))) {
         let message = format!("step `{call}` does not deploy a contract");
@@ -485,7 +561,7 @@ fn require_funded_senders(net: &CheckedNetwork, span: &Span, out: &mut Reporter<
 
 fn require_contracts(net: &CheckedNetwork, at: &At<String>, out: &mut Reporter<'_>) -> Option<()> {
     let can_sign = net.plan.network.queries().is_none_or(Queries::signs_ethereum_txs);
-    if net.chain?.capabilities().contracts.is_some() && can_sign {
+    if net.chain?.capabilities().contracts.is_some() && can_sign || net.chain?.info().evm_key.is_some() {
         return Some(());
     }
     let message = "contracts are only supported on Ethereum";
@@ -507,7 +583,7 @@ fn hex_digits(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
 }
 
 /// Rejects the key at `span` if trialnet cannot build transactions for the scenario's chain.
-fn require_transactions(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+pub(super) fn require_transactions(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if net.chain.is_some_and(|chain| chain.capabilities().messages.is_some()) {
         require_of_network(net, need::ACCOUNTS, "a transaction", span, out)?;
     }

@@ -31,6 +31,8 @@ use crate::validate::values::MAX_DURATION;
 pub(super) const DEFAULT_GATE_BLOCKS: u64 = 2;
 /// Upper bound for an upgrade's `batch`, `max_unavailable` and `gate.blocks`.
 const MAX_COUNT: u64 = 1_000_000;
+/// The time and the blocks by which the default height of a plan follows its voting period.
+const VOTE_MARGIN: (Ms, u64) = (Ms::secs(5), 5);
 
 pub(super) fn validate_upgrade(
     ctx: &StepContext<'_>,
@@ -55,7 +57,7 @@ pub(super) fn validate_upgrade(
     let valid = require_persistent_data(ctx, out);
     let pause = out.duration_or(&upgrade.pause, Ms(1)..=MAX_DURATION, Ms(0));
     let gate = validate_gate(ctx, timeline, upgrade.gate.as_deref(), out);
-    let strategy = upgrade.strategy.value().unwrap_or(Strategy::Rolling);
+    let strategy = strategy_of(upgrade);
     let size = batch_size(ctx, strategy, upgrade.batch.as_ref(), out);
     let bound = out.number_in_range(max_unavailable, "max_unavailable", 1, MAX_COUNT);
     let (to, expected, upgraded) = match &upgrade.to {
@@ -106,6 +108,7 @@ pub(super) fn validate_upgrade(
         on_failure,
         expect_version: expected,
         max_unavailable: bound.and_then(|bound| usize::try_from(bound).ok()),
+        changes: validate_changes(ctx, upgrade, out),
         batches,
     };
     advance_by_pauses(ctx, timeline, &upgrade);
@@ -119,6 +122,28 @@ pub(super) fn validate_upgrade(
         out.report(code::UPGRADE, &max.at, message, "smaller than the batch size", help);
     }
     valid.map(|()| Action::Upgrade(upgrade))
+}
+
+fn strategy_of(upgrade: &raw::Upgrade) -> Strategy {
+    let default = if upgrade.present.has("plan") { Strategy::AtHeight } else { Strategy::Rolling };
+    upgrade.strategy.value().unwrap_or(default)
+}
+
+/// Returns the names in an upgrade's `changes`, if it has valid ones.
+fn validate_changes(ctx: &StepContext<'_>, upgrade: &raw::Upgrade, out: &mut Reporter<'_>) -> Option<Vec<String>> {
+    let changes = upgrade.changes.as_ref()?;
+    if ctx.net.chain?.capabilities().governance.is_none() {
+        let help = "remove `changes`; it only applies to Cosmos SDK chains";
+        return out.reject_on_chain(&changes.key, "this chain has no modules to compare", help);
+    }
+    for name in changes.iter() {
+        if !matches!(name.split('.').next(), Some("modules" | "params")) || name.contains('*') {
+            let message = format!("`{name}` is neither a module version nor a parameter");
+            let help = "write a name such as \"modules.bank\" or \"params.staking\", which covers all names below it";
+            return out.reject(code::UPGRADE, &name.at, message, "unknown name", help);
+        }
+    }
+    Some(raw::values(Some(changes)))
 }
 
 /// Returns whether the nodes replace their own binary. Rejects the keys that would need a restart by trialnet.
@@ -339,6 +364,7 @@ pub(super) fn validate_rollback(
         on_failure: OnFailure::Stop,
         expect_version,
         keys: None,
+        changes: None,
         ..undone
     };
     advance_by_pauses(ctx, timeline, &upgrade);
@@ -481,7 +507,7 @@ fn validate_proposal(
         return out.reject_on_chain(&plan.key, message, help);
     };
     if strategy != Strategy::AtHeight {
-        let help = "add `strategy = \"at-height\"`";
+        let help = "remove `strategy`";
         let message = "`plan` halts all nodes at the same height, so it requires the \"at-height\" strategy";
         return out.reject(code::UPGRADE, &plan.key, message, "wrong strategy", help);
     }
@@ -489,15 +515,17 @@ fn validate_proposal(
         let help = "use the name of the new binary's upgrade handler, for example \"v045-to-v046\"";
         return out.reject(code::UPGRADE, &plan.at, "`plan` must not be empty", "empty", help);
     }
-    let Some(height) = &upgrade.height else {
-        let help = "add a height after the end of the vote, for example `height = \"+30\"`";
-        let message = "`plan` requires `height`";
-        return out.reject(code::UPGRADE, &ctx.key, message, "missing `height`", help);
+    let (height, relative) = match &upgrade.height {
+        Some(height) => {
+            let number = out.number_in_range(&height.with(height.number), "height", 2, u64::MAX / 2)?;
+            (number, height.relative)
+        }
+        None => ((voting + VOTE_MARGIN.0).0 / ctx.plan.network.block_time.0.max(1) + VOTE_MARGIN.1, true),
     };
     Some(Proposal {
         plan: plan.value.clone(),
-        height: out.number_in_range(&height.with(height.number), "height", 2, u64::MAX / 2)?,
-        relative: height.relative,
+        height,
+        relative,
         expedited,
         info: match upgrade.info.value().unwrap_or_default() {
             serde_json::Value::Null => String::new(),
@@ -521,7 +549,7 @@ fn plan_without_upgrade(
         let help = "add `to = \"…\"` with a version that implements the upgrade plan, or remove this key";
         return out.reject(code::UPGRADE, at, message, "no effect", help);
     }
-    let strategy = upgrade.strategy.value().unwrap_or(Strategy::Rolling);
+    let strategy = strategy_of(upgrade);
     let proposal = validate_proposal(ctx, strategy, upgrade, plan, out)?;
     let nodes = nodes_to_upgrade(ctx, timeline, None, None, out)?;
     let targets = Targets::Nodes(ctx.net.names(&nodes));

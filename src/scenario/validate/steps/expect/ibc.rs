@@ -26,6 +26,7 @@ pub(crate) fn validate_transfer(
         let help = "declare two Cosmos SDK networks with `accounts`, and a service with `extends = \"hermes\"`";
         return out.reject_on_chain(&raw.key, "a transfer needs two networks that support IBC", help);
     }
+    crate::validate::steps::messages::require_key(ctx, raw.from.as_ref()?, out)?;
     let senders = ctx.plan.network.overrides.accounts.keys();
     let from = out.find_name(code::TX, "account", raw.from.as_ref()?, senders.map(String::as_str));
     let to = out.find_name(

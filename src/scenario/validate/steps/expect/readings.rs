@@ -114,6 +114,13 @@ pub(super) fn check_test(
     let [least, most] = [&test.at_least, &test.at_most].map(|bound| parse_number(bound.as_ref()?));
     let (message, help) = match expect.window {
         _ if ctx.has_parse_error => return Some(()),
+        _ if *test == Predicate::default() && expect.keeps_value() => match ctx.steps.ids.find(&ctx.id) {
+            Some(_) => return Some(()),
+            None => (
+                "the value is neither tested nor kept",
+                "add a test, such as `equals = 1`, or give the step an `id` to read it later as `steps.ID.value`",
+            ),
+        },
         _ if *test == Predicate::default() => ("the value is not tested", "add a test, such as `equals = 1`"),
         _ if most.is_some() && least > most => ("`at_least` is greater than `at_most`", "swap the two values"),
         _ if test.same && nodes < 2 => ("`same` needs at least two nodes", "select more nodes"),

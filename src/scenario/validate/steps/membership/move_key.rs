@@ -84,6 +84,7 @@ pub(super) fn validate_move_key(
         },
         on_failure: OnFailure::Stop,
         expect_version,
+        changes: None,
         max_unavailable: None,
     }))
 }

@@ -67,16 +67,20 @@ impl Schema {
     /// not respond.
     pub(super) async fn try_read(rpc: &Rpc, known: Option<&Arc<Self>>) -> Result<Option<Arc<Self>>, RpcError> {
         match Self::read(rpc, known).await {
-            Err(error) if is_unknown_method(&error) => Err(RpcError::invalid_response(
-                "the node lacks the service `cosmos.reflection.v1`, which exists since Cosmos SDK 0.47",
-            )),
+            Err(error) if is_unknown_method(&error) => Err(explain_missing_service(error)),
             result => Ok(result.ok()),
         }
     }
 
+    /// Reads the types of the node behind `rpc` without the implementations of interfaces, and so without `messages`.
+    pub(super) async fn read_types(rpc: &Rpc) -> Result<Self, RpcError> {
+        let files = read_files(rpc).await.map_err(explain_missing_service)?;
+        let schema = tasks::spawn_blocking(move || Self::new(files, &BTreeMap::new())).await;
+        schema.map_err(RpcError::invalid_response)
+    }
+
     async fn read(rpc: &Rpc, known: Option<&Arc<Self>>) -> Result<Arc<Self>, RpcError> {
-        let method = "/cosmos.reflection.v1.ReflectionService/FileDescriptors";
-        let proto::FileDescriptorsResponse { mut files } = query(rpc, method, &()).await?;
+        let mut files = read_files(rpc).await?;
         files.sort_unstable();
         if let Some(known) = known
             && known.files == files
@@ -140,6 +144,10 @@ impl Schema {
             .get_message_by_name(any["@type"].as_str()?.trim_start_matches('/'))
     }
 
+    pub(super) fn message_named(&self, full_name: &str) -> Option<MessageDescriptor> {
+        self.pool.get_message_by_name(full_name)
+    }
+
     /// Returns the fields that name the signer of `message`.
     pub(super) fn signer_fields(&self, message: &MessageDescriptor) -> Vec<FieldDescriptor> {
         let names = self.signers.get(message.full_name()).into_iter().flatten();
@@ -180,6 +188,20 @@ impl Schema {
         let descriptor = self.pool.get_message_by_name(any.type_url.trim_start_matches('/'));
         descriptor.map_or(Value::Null, |descriptor| decode(descriptor, &any.value))
     }
+}
+
+/// Returns the encoded `FileDescriptorProto`s of the node behind `rpc`.
+pub(super) async fn read_files(rpc: &Rpc) -> Result<Vec<Vec<u8>>, RpcError> {
+    let method = "/cosmos.reflection.v1.ReflectionService/FileDescriptors";
+    let proto::FileDescriptorsResponse { files } = query(rpc, method, &()).await?;
+    Ok(files)
+}
+
+fn explain_missing_service(error: RpcError) -> RpcError {
+    if !is_unknown_method(&error) {
+        return error;
+    }
+    RpcError::invalid_response("the node lacks the service `cosmos.reflection.v1`, which exists since Cosmos SDK 0.47")
 }
 
 /// Returns the types of `pool` that these type URLs name, each once and in the order of their names.

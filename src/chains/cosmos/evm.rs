@@ -1,0 +1,95 @@
+//! Chains that run an EVM beside their modules, such as those of `github.com/cosmos/evm`.
+
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+use trialnet_model::Network;
+use trialnet_model::definition::{Definition, Port};
+use trialnet_rpc::{CometClient, EVM, Rpc, RpcError};
+
+use super::query::{is_unknown_method, query};
+use super::{INFO, proto};
+use crate::ethereum::Endpoint;
+
+/// The port of the EVM's WebSocket server, which starts together with that of [`EVM`].
+const WEBSOCKET: &str = "evm-ws";
+
+/// Adds the ports of the EVM, if the network turns it on.
+pub(super) fn add_ports(definition: &mut Definition, network: &Network) {
+    if !INFO.evm_key.is_some_and(|key| network.ever_configures(key)) {
+        return;
+    }
+    for (name, number) in [(EVM, 8545), (WEBSOCKET, 8546)] {
+        let port = Port {
+            number,
+            ..Port::default()
+        };
+        definition.components[0].ports.entry(name.to_owned()).or_insert(port);
+    }
+}
+
+/// Sets the listen addresses of the EVM in `app`, the content of `app.toml`. `port_of` returns a reserved port.
+pub(super) fn set_addresses(app: &mut Value, ip: IpAddr, port_of: impl Fn(&str) -> Option<u16>) {
+    for (name, key) in [(EVM, "address"), (WEBSOCKET, "ws-address")] {
+        if let Some(port) = port_of(name) {
+            app["json-rpc"][key] = format!("{ip}:{port}").into();
+        }
+    }
+}
+
+/// Describes the EVM's token in the bank's `state` unless the genesis does. The module does not start without that,
+/// although `init` omits it.
+pub(super) fn add_token_metadata(state: &mut Value) {
+    let Some(denom) = state["evm"]["params"]["evm_denom"].as_str().map(str::to_owned) else {
+        return;
+    };
+    let Some(Value::Array(known)) = state.pointer_mut("/bank/denom_metadata") else {
+        return;
+    };
+    // The list of a large genesis file has references in place of tables.
+    if known.iter().any(|token| token["base"].as_str().is_none_or(|base| base == denom)) {
+        return;
+    }
+    let display = format!("whole{denom}");
+    known.push(json!({
+        "base": denom, "display": display, "name": denom, "symbol": denom.to_uppercase(),
+        "denom_units": [{ "denom": denom, "exponent": 0 }, { "denom": display, "exponent": 18 }],
+    }));
+}
+
+/// Returns the current base fee, as a multiple of 10^-18 of the EVM's token. Empty without such a fee market, which an
+/// upgrade may have removed.
+pub(super) async fn read_base_fee(rpc: &Rpc) -> Result<Vec<proto::Coin>, RpcError> {
+    let amount = match query(rpc, "/cosmos.evm.feemarket.v1.Query/BaseFee", &()).await {
+        Ok(proto::QueryBaseFeeResponse { base_fee }) if !base_fee.is_empty() => base_fee,
+        Err(error) if !is_unknown_method(&error) => return Err(error),
+        _ => return Ok(Vec::new()),
+    };
+    let response: proto::QueryEvmParamsResponse = query(rpc, "/cosmos.evm.vm.v1.Query/Params", &()).await?;
+    let denom = response.params.evm_denom;
+    Ok(vec![proto::Coin { denom, amount }])
+}
+
+/// Returns the EVM endpoint of the node behind `rpc`. Its chain ID is independent of CometBFT's.
+pub(super) async fn connect(rpc: &Rpc) -> Result<Endpoint, RpcError> {
+    let client = CometClient::new(rpc.connection()).evm();
+    let client = client.ok_or_else(|| RpcError::unsupported("Ethereum transactions"))?;
+    let chain_id = client.quantity("eth_chainId", json!([])).await?;
+    let chain_id = u64::try_from(chain_id).map_err(RpcError::invalid_response)?;
+    Ok(Endpoint { client, chain_id })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_token_gets_metadata_only_if_it_has_none() {
+        let mut state = json!({ "evm": { "params": { "evm_denom": "atest" } }, "bank": { "denom_metadata": [] } });
+        add_token_metadata(&mut state);
+        add_token_metadata(&mut state);
+        let tokens = state["bank"]["denom_metadata"].as_array().unwrap();
+        assert_eq!(tokens.len(), 1);
+        assert_eq!(tokens[0]["denom_units"][1], json!({ "denom": tokens[0]["display"], "exponent": 18 }));
+    }
+}

@@ -1,0 +1,84 @@
+//! Validates `propose` steps.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::governance::{Propose, Vote};
+use trialnet_model::{Action, NodeName};
+
+use super::context::StepContext;
+use super::messages::validate_messages;
+use super::select::select_recipients;
+use super::timeline::Timeline;
+use super::transactions::{require_transactions, validate_fails};
+use crate::raw::{self, At, Named, OptionalKey as _};
+use crate::validate::reporter::Reporter;
+use crate::validate::template::check_template;
+
+const EXAMPLE: &str = "write `propose.params.staking.max_validators = 150`";
+
+pub(super) fn validate_propose(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    raw: &At<raw::Propose>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    let Some(governance) = ctx.net.chain?.capabilities().governance else {
+        let help = "remove this step; it only applies to Cosmos SDK chains";
+        return out.reject_on_chain(&ctx.key, "this chain has no governance", help);
+    };
+    require_transactions(ctx.net, &ctx.key, out)?;
+    if !raw.present.has_any(&["params", "message"]) && !ctx.has_parse_error {
+        let message = "`propose` requires `params` or `message`";
+        return out.reject(code::MISSING_KEY, &ctx.key, message, "proposes nothing", EXAMPLE);
+    }
+    let params = raw.params.as_ref().map(|params| validate_params(ctx, params, out));
+    let message = raw.message.as_ref().map(|message| validate_messages(ctx, message, out));
+    let fails = raw.fails.as_ref().map(|fails| validate_fails(fails, out));
+    let votes = raw.votes.as_ref().map(|votes| validate_votes(ctx, votes, out));
+    let node = *select_recipients(ctx, timeline, None, &ctx.key, out)?.first()?;
+    if params == Some(None) || message == Some(None) || fails == Some(None) || votes == Some(None) {
+        return None;
+    }
+    let expedited = raw.expedited.value().unwrap_or(false);
+    Some(Action::Propose(Propose {
+        id: ctx.id.clone(),
+        message: message.flatten(),
+        params: params.flatten(),
+        votes: votes.flatten().unwrap_or_default(),
+        expedited,
+        fails: fails.flatten(),
+        voting: governance.voting_period(&ctx.plan.network, expedited),
+        node: ctx.net.name(node),
+    }))
+}
+
+/// Checks that `params` has a table for each module. Only the running chain knows their names.
+fn validate_params(ctx: &StepContext<'_>, params: &At<Value>, out: &mut Reporter<'_>) -> Option<Value> {
+    let has_entries = |value: &Value| value.as_object().is_some_and(|table| !table.is_empty());
+    if !has_entries(params) || !params.as_object()?.values().all(has_entries) {
+        let message = "`params` must name a module, and the parameters of it to change";
+        return out.reject(code::WRONG_TYPE, &params.at, message, "not `MODULE.NAME = VALUE`", EXAMPLE);
+    }
+    check_template(&params.at, ctx.step_variables(None)?.render_json(params), out)?;
+    Some(params.value.clone())
+}
+
+/// Returns the vote of each node that `votes` names. A node's own entry overrides that of its group.
+fn validate_votes(ctx: &StepContext<'_>, votes: &Named<Vote>, out: &mut Reporter<'_>) -> Option<BTreeMap<NodeName, Vote>> {
+    let nodes = &ctx.plan.network.nodes;
+    let mut cast = BTreeMap::new();
+    for (name, vote) in &votes.0 {
+        let known = nodes.iter().flat_map(|node| [node.name.as_str(), node.group.as_str()]);
+        out.find_name(code::UNKNOWN_VALUE, "node or group", name, known)?;
+        for node in nodes {
+            if node.name == name.value {
+                cast.insert(node.name.clone(), vote.value);
+            } else if node.group == name.value {
+                cast.entry(node.name.clone()).or_insert(vote.value);
+            }
+        }
+    }
+    Some(cast)
+}
