@@ -76,7 +76,8 @@ pub fn source_of<'a>(plan: &'a Plan, name: &str) -> Option<&'a AccountSource> {
     plan.network.overrides.account_sources.get(name.strip_prefix(DECLARED)?)
 }
 
-/// Returns the mnemonic of the account derived from `name`. The many senders of a step have none.
+/// Returns the mnemonic of the account derived from `name`, or the reference to a secret one. The many senders of a step
+/// have none.
 fn mnemonic_of(plan: &Plan, name: &str) -> Option<String> {
     let is_named = name.starts_with(DECLARED) || name.starts_with(OPERATOR);
     match source_of(plan, name) {
@@ -95,6 +96,7 @@ pub fn derive_key(plan: &Plan, name: &str) -> Key {
         return Key::derive(plan.key_seed(), Purpose::Account, &funded_name(plan, name));
     };
     // Only a scenario that validation is about to reject has invalid words.
+    let words = mnemonic::reveal(&words).unwrap_or_default();
     let key = mnemonic::derive_key(&words, coin_type);
     let key = key.unwrap_or_else(|| Key::derive(plan.key_seed(), Purpose::Account, name));
     if source_of(plan, name).is_some() {

@@ -161,7 +161,7 @@ impl Chain for CosmosSdk {
         };
         let mut overridden = Overridden::default();
         cometbft::genesis_time::start_now(&mut genesis, plan, addresses.time, &mut overridden)?;
-        let core_defaults = defaults::read(job, CONFIG_FILE);
+        let core_defaults = evm::with_mempool_type(defaults::read(job, CONFIG_FILE), job);
         let app_file = defaults::read(job, APP_FILE);
         let mut nodes = Vec::new();
         for (index, node) in network.nodes.iter().enumerate() {
@@ -189,7 +189,7 @@ impl Chain for CosmosSdk {
             nodes.push(variables);
         }
         Ok(ChainVariables {
-            network: json!({ "genesis": genesis, "app_defaults": app_file }),
+            network: json!({ "genesis": genesis, "app_defaults": app_file, "has_evm": evm::read_settings(job).is_some() }),
             notices: overridden.into_notices(),
             nodes,
             keys: network

@@ -56,7 +56,8 @@ impl TaskOutput {
         let code = match last.exit {
             Exit::Code(0) => {
                 let (stdout, stderr, files) = (last.stdout.into(), last.stderr.into(), output.files);
-                return Ok(JobOutput { stdout, stderr, files });
+                let log = output.log;
+                return Ok(JobOutput { stdout, stderr, log, files });
             }
             Exit::TimedOut => InfraCode::JobTimeout,
             Exit::Code(_) | Exit::Signal => InfraCode::JobFailed,

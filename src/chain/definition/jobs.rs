@@ -128,6 +128,7 @@ fn instances(plan: &Plan, job: &definition::Job) -> Vec<(String, Option<usize>)>
 pub fn placeholder_outputs(plan: &Plan, job: &definition::Job) -> JobOutputs {
     let files = job.outputs.iter().map(|pattern| (pattern.clone(), PLACEHOLDER.into()));
     let output = JobOutput {
+        log: String::new(),
         stdout: PLACEHOLDER.into(),
         stderr: PLACEHOLDER.into(),
         files: files.collect(),

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use bip32::XPrv;
 use bip39::{Error, Mnemonic};
 use trialnet_model::KeySeed;
+use trialnet_model::plan::secrets;
 use trialnet_model::sync::lock;
 
 use crate::keys::secp256k1::Key;
@@ -24,6 +25,17 @@ pub fn generate(seed: KeySeed, name: &str) -> String {
     Mnemonic::from_entropy(&entropy)
         .expect("32 bytes are a valid entropy")
         .to_string()
+}
+
+/// Returns the words that the `text` of a plan stands for: its own, or those of the secret that it refers to.
+///
+/// # Errors
+/// If the secret's environment variable is not set.
+pub fn reveal(text: &str) -> Result<String, String> {
+    match secrets::referenced_variables(text).next() {
+        Some(variable) => secrets::read(variable).ok_or_else(|| format!("the variable {variable} is not set")),
+        None => Ok(text.to_owned()),
+    }
 }
 
 /// Checks the words of an English mnemonic, which any white space may separate.

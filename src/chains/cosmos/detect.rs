@@ -34,9 +34,7 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     check_genesis_keys(plan, &defaults)?;
     check_tx_index(plan)?;
 
-    // Which of the two streams has an answer depends on the SDK version.
-    let output = String::from_utf8_lossy_owned([&job.stdout[..], b"\n", &job.stderr].concat());
-    let printed = printed_prefixes(&output);
+    let printed = printed_prefixes(job);
     let prefix = configured_text(network, BECH32_PREFIX).or_else(|| printed.first().cloned());
     let prefix = prefix.ok_or_else(|| genesis::error("`keys parse` printed no address; set `bech32_prefix`"))?;
     check_address_prefixes(network, &prefix)?;
@@ -56,14 +54,14 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     let has_market = state.text("feemarket.params.enabled") == "true";
     let least_commission = decimal::parse(&state.text("staking.params.min_commission_rate"));
     let key_type = configured_text(network, ACCOUNT_KEY_TYPE);
-    let key_type = key_type.as_deref().or(printed_key_type(&output)).unwrap_or(SECP256K1);
+    let key_type = key_type.as_deref().or(printed_key_type(&job.log)).unwrap_or(SECP256K1);
     // No command prints it. A token with Ethereum's 18 decimals comes with Ethereum's keys.
     let power_reduction = if is_ethereum_key(key_type) { decimal::ONE } else { DEFAULT_POWER_REDUCTION };
     let has_base_fee = !state.text(BASE_FEE).is_empty() && state.text("feemarket.params.no_base_fee") != "true";
 
     let detected = json!({
         ACCOUNT_KEY_TYPE: key_type,
-        COIN_TYPE: printed_coin_type(&output).unwrap_or(COSMOS_COIN_TYPE),
+        COIN_TYPE: printed_coin_type(&job.log).unwrap_or(COSMOS_COIN_TYPE),
         POWER_REDUCTION: power_reduction.to_string(),
         BECH32_PREFIX: prefix,
         OPERATOR_PREFIX: further_prefix(2, "valoper"),
@@ -107,22 +105,27 @@ fn configured_text(network: &Network, key: &str) -> Option<String> {
     network.config.get(key).and_then(Value::as_str).map(str::to_owned)
 }
 
-/// Returns the prefixes of the Bech32 addresses that `keys parse` has printed for bytes of zero: those of an account,
-/// an operator and a consensus key, each followed by that of its public key.
-fn printed_prefixes(output: &str) -> Vec<String> {
-    let addresses = split_words(output).filter_map(|word| bech32::decode(word).ok());
-    let of_zeros = addresses.filter(|(_, bytes)| bytes.iter().all(|byte| *byte == 0));
-    of_zeros.map(|(prefix, _)| prefix.to_string()).collect()
+/// Returns the prefixes of the Bech32 addresses that the job printed. `keys parse` prints those of an account, an
+/// operator and a consensus key, each followed by that of its public key.
+fn printed_prefixes(job: &JobOutput) -> Vec<String> {
+    // Which of the two streams has the addresses depends on the SDK version.
+    let text = [&job.stdout, &job.stderr]
+        .map(|bytes| String::from_utf8_lossy(bytes))
+        .join("\n");
+    split_words(&text)
+        .filter_map(|word| Some(bech32::decode(word).ok()?.0.to_string()))
+        .collect()
 }
 
 /// Returns the type URL of the public key that `keys add` has printed.
-fn printed_key_type(output: &str) -> Option<&str> {
-    split_words(output).find(|word| word.starts_with('/') && word.ends_with(".PubKey"))
+fn printed_key_type(log: &str) -> Option<&str> {
+    let (_, printed) = log.split_once("keys add")?;
+    split_words(printed).find(|word| word.starts_with('/') && word.ends_with(".PubKey"))
 }
 
 /// Returns the default of `--coin-type` in the help of `keys add`.
-fn printed_coin_type(output: &str) -> Option<u32> {
-    let line = output.lines().find(|line| line.trim_start().starts_with("--coin-type"))?;
+fn printed_coin_type(log: &str) -> Option<u32> {
+    let line = log.lines().find(|line| line.trim_start().starts_with("--coin-type"))?;
     line.rsplit_once("(default ")?.1.trim_end().strip_suffix(')')?.parse().ok()
 }
 

@@ -4,11 +4,14 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 use trialnet_model::Network;
+use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::definition::{Definition, Port};
 use trialnet_rpc::{CometClient, EVM, Rpc, RpcError};
 
+use super::defaults::{APP_FILE, written_file};
 use super::query::{is_unknown_method, query};
 use super::{INFO, proto};
+use crate::cometbft::config::CONFIG_FILE;
 use crate::ethereum::Endpoint;
 
 /// The port of the EVM's WebSocket server, which starts together with that of [`EVM`].
@@ -35,6 +38,25 @@ pub(super) fn set_addresses(app: &mut Value, ip: IpAddr, port_of: impl Fn(&str) 
             app["json-rpc"][key] = format!("{ip}:{port}").into();
         }
     }
+}
+
+/// Returns the table `evm` of the `app.toml` that the setup `job` has written; `None` on a chain without an EVM.
+pub(super) fn read_settings(job: &JobOutput) -> Option<toml::Value> {
+    toml::from_slice::<toml::Table>(written_file(job, APP_FILE)).ok()?.remove("evm")
+}
+
+/// Returns `defaults`, the `config.toml` of the setup `job`, with the application's mempool if the EVM has one and
+/// CometBFT offers that type. The node does not start otherwise, although `init` writes another type.
+pub(super) fn with_mempool_type(defaults: String, job: &JobOutput) -> String {
+    let has_mempool = read_settings(job).is_some_and(|evm| evm.get("mempool").is_some());
+    // Only a comment lists the types.
+    let is_offered = String::from_utf8_lossy(written_file(job, CONFIG_FILE)).contains("\"app\"");
+    let mut core: toml::Table = defaults.parse().unwrap_or_default();
+    match core.get_mut("mempool").and_then(|mempool| mempool.get_mut("type")) {
+        Some(kind) if has_mempool && is_offered => *kind = "app".into(),
+        _ => return defaults,
+    }
+    core.to_string()
 }
 
 /// Describes the EVM's token in the bank's `state` unless the genesis does. The module does not start without that,

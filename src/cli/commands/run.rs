@@ -182,6 +182,7 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
         publish_result(args, &result, ui);
         let exit_code = exit::for_outcome(&result.plan, &result.last.report);
         suite.results.push(result);
+        end_markdown(args, &suite, ui);
         exit_code
     } else {
         Box::pin(run_suite(args, &runs, &options, &mut suite, ui)).await?
@@ -260,9 +261,7 @@ async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, suite
     if let Err(error) = suite.write_reports() {
         worst = exit::worst([worst, CommandError::during_run(error.into()).print(ui)]);
     }
-    if let Err(error) = args.markdown.append(&markdown::ending(suite)) {
-        error.print(ui);
-    }
+    end_markdown(args, suite, ui);
     print_suite(args, suite, ui).await;
     ui.out(&format!("\n{}", suite.format_totals(ui.width())));
     if worst == exit::NOTHING_SELECTED {
@@ -325,6 +324,12 @@ fn at_first_event<F: FnOnce(&Path)>(plan: &ScenarioPlan, on_start: F) -> impl Fn
 /// Returns a function that is given the directory of each event of a run of `plan`, and makes that run the latest.
 pub(super) fn link_latest_at_start(plan: &ScenarioPlan) -> impl FnMut(&Path) + use<> {
     at_first_event(plan, link_latest)
+}
+
+fn end_markdown(args: &RunArgs, suite: &Suite, ui: &Ui) {
+    if let Err(error) = args.markdown.append(&markdown::ending(suite)) {
+        error.print(ui);
+    }
 }
 
 /// Adds a result to the Markdown table, and to the annotations of a CI job.

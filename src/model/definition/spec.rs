@@ -223,6 +223,9 @@ pub struct JobOutput {
     pub stdout: Vec<u8>,
     /// The standard error of the last command.
     pub stderr: Vec<u8>,
+    /// Each command with all of its output.
+    #[serde(default)]
+    pub log: String,
     /// The files that match [`Job::outputs`], by their path in the job's working directory.
     #[serde(with = "base64_files")]
     pub files: BTreeMap<String, Vec<u8>>,

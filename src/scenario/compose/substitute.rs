@@ -160,6 +160,12 @@ impl Substitution<'_> {
         self.keys.iter().rev().take(3).eq(["contains", "log", "expect"])
     }
 
+    /// Whether the current value is the mnemonic of an account.
+    fn is_mnemonic(&self) -> bool {
+        matches!(&self.keys[..], [.., accounts, _, key] if accounts == "accounts" && key == "mnemonic")
+            && !self.is_below(&["steps"])
+    }
+
     /// Returns the value of an expression in braces; `None` unless it depends on parameters and on nothing else.
     fn evaluate(&mut self, expression: &str, span: &Span) -> Option<Value> {
         let inner = expression[2..expression.len() - 2].trim();
@@ -170,7 +176,7 @@ impl Substitution<'_> {
         let secret = inner
             .strip_prefix("params.")
             .and_then(|name| self.values.secret.get(name));
-        if let Some(variable) = secret.filter(|_| self.is_env() || self.is_logged_text()) {
+        if let Some(variable) = secret.filter(|_| self.is_env() || self.is_logged_text() || self.is_mnemonic()) {
             return Some(secrets::reference(variable).into());
         }
         let is_template = self.is_in_template() || self.is_below(&TEXT_KEYS);
@@ -185,7 +191,8 @@ impl Substitution<'_> {
         let (message, help) = match unknown.filter(|name| inner.contains(&format!("params.{name}"))) {
             Some(name) if self.values.secret.contains_key(name) => (
                 format!(
-                    "the secret `{name}` can be used only in an `env` table or `expect.log.contains`, without filters"
+                    "the secret `{name}` can be used only in an `env` table, `expect.log.contains` or a `mnemonic`, \
+                     without filters"
                 ),
                 format!(
                     "arguments and files are stored and shown; pass it as `env.NAME = \"{{{{ params.{name} }}}}\"`"

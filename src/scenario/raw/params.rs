@@ -17,8 +17,8 @@ tables! {
         /// The environment variable that sets the parameter, unless it is empty.
         env: String,
         /// `true`: the value is masked in all files and output, is read only from `env`, and can be used only in `env`
-        /// tables and `expect.log.contains`. `false`: it is not masked. Default: a value from the environment or
-        /// `--set` is masked if the parameter or its variable is named like a credential.
+        /// tables, `expect.log.contains` and an account's `mnemonic`. `false`: it is not masked. Default: a value from
+        /// the environment or `--set` is masked if the parameter or its variable is named like a credential.
         secret: bool,
         /// The purpose of the parameter, which is shown if it has no value.
         description: String,

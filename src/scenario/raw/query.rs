@@ -14,7 +14,8 @@ use crate::diag::Problem;
 tables! {
     /// How a request reaches the node.
     TransportKeys "a request" {
-        /// Name of the node's port that receives the request. Default: "rpc".
+        /// Name of the node's port that receives the request. Default: "grpc" for a gRPC method if the node has that
+        /// port, and otherwise "rpc".
         port: String,
         /// HTTP path to which JSON-RPC calls are posted. Default: "/".
         path: String,

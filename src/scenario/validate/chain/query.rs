@@ -26,6 +26,9 @@ use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
 
+/// The default port of a gRPC request, on a node that has it.
+const GRPC: &str = "grpc";
+
 /// What a request can refer to.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestScope<'a> {
@@ -351,7 +354,9 @@ pub(crate) fn validate_request(
     let own = &keys.transport;
     let mut request = Request::new(RPC, operation);
     if !request.is_command() {
-        let default = At::new(&given, RPC.to_owned());
+        let has_grpc_port = scope.layout.ports.iter().any(|port| port.name == GRPC);
+        let is_grpc = matches!(request.operation, Operation::Grpc { .. });
+        let default = At::new(&given, if is_grpc && has_grpc_port { GRPC } else { RPC }.to_owned());
         let port = scope.inherit(own, |keys| &keys.port).unwrap_or(&default);
         request.port = find_port(port, scope.layout, out)?;
         if let Some(tls) = scope.inherit(own, |keys| &keys.tls).and_then(|tls| tls.0.as_ref()) {

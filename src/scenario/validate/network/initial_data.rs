@@ -5,6 +5,8 @@ use std::io;
 use std::path::PathBuf;
 
 use trialnet_chain::{Chain, chain_id, count_spare_senders};
+use trialnet_chain::keys::mnemonic;
+use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
@@ -237,6 +239,13 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
         // The message must not show the words.
         if old.overrides.account_sources.get(name) != Some(source) {
             return Some(format!("the account `{name}` has another mnemonic or address in the saved state"));
+        }
+    }
+    for (name, source) in &old.overrides.account_sources {
+        if let AccountSource::Mnemonic(text) = source
+            && let Err(reason) = mnemonic::reveal(text)
+        {
+            return Some(format!("the account `{name}` needs its secret mnemonic, but {reason}"));
         }
     }
     let genesis_values = |network: &Network| {

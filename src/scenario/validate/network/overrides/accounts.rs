@@ -57,7 +57,7 @@ fn validate_source(net: &CheckedNetwork, account: &raw::AccountTable, out: &mut 
             out.reject(code::GENESIS, &address.key, message, "conflicting key", help)
         }
         (Some(words), None) => {
-            if let Err(reason) = mnemonic::check(words) {
+            if let Err(reason) = mnemonic::reveal(words).and_then(|words| mnemonic::check(&words)) {
                 let (message, help) = (format!("invalid mnemonic: {reason}"), "copy the words from the wallet again");
                 return out.reject(code::GENESIS, &words.key, message, "not BIP-39", help);
             }
