@@ -97,20 +97,7 @@ pub fn derive_key(plan: &Plan, name: &str) -> Key {
     };
     // Only a scenario that validation is about to reject has invalid words.
     let words = mnemonic::reveal(&words).unwrap_or_default();
-    let key = mnemonic::derive_key(&words, coin_type);
-    let key = key.unwrap_or_else(|| Key::derive(plan.key_seed(), Purpose::Account, name));
-    if source_of(plan, name).is_some() {
-        keep_secret(name, &words, &key);
-    }
-    key
-}
-
-/// Makes `key` a secret of this process if the `words` from which it derives are one.
-fn keep_secret(name: &str, words: &str, key: &Key) {
-    let known = secrets::current();
-    if known.mask_str(words) != words && known.mask_str(&key.private()) == key.private() {
-        secrets::add(&format!("{}.private_key", name.trim_prefix(DECLARED)), &key.private());
-    }
+    mnemonic::derive_key(&words, coin_type).unwrap_or_else(|| Key::derive(plan.key_seed(), Purpose::Account, name))
 }
 
 /// Returns the Ethereum address of the account derived from `name`.
@@ -123,7 +110,8 @@ pub fn ethereum_address(plan: &Plan, name: &str) -> [u8; 20] {
 
 /// Returns the template variable `accounts`: a list of tables with the strings `name`, `balance`, `address`,
 /// `mnemonic`, `private_key` (32 bytes in hex) and `public_key` (33 bytes in hex). The last three are empty for an
-/// account that is only an address. The address has Ethereum's format, unless the chain has its own.
+/// account that is only an address, and one with a secret mnemonic lacks `private_key`. The address has Ethereum's
+/// format, unless the chain has its own.
 #[must_use]
 pub fn describe_accounts(chain: &dyn Chain, plan: &Plan) -> Value {
     let mut accounts = Vec::new();
@@ -159,12 +147,21 @@ fn describe_key(plan: &Plan, name: &str) -> Value {
         return json!({ "address": address, "mnemonic": "", "private_key": "", "public_key": "" });
     }
     let key = derive_key(plan, name);
-    json!({
+    let words = mnemonic_of(plan, name).unwrap_or_default();
+    let mut table = json!({
         "address": format!("0x{}", key.address()),
-        "mnemonic": mnemonic_of(plan, name).unwrap_or_default(),
-        "private_key": key.private(),
+        "mnemonic": words,
         "public_key": hex::encode(key.compressed_point()),
-    })
+    });
+    // The key of a secret mnemonic would appear unmasked wherever it is used.
+    if source_of(plan, name).is_none() || !is_secret(&words) {
+        table["private_key"] = key.private().into();
+    }
+    table
+}
+
+fn is_secret(words: &str) -> bool {
+    secrets::referenced_variables(&secrets::current().mask_str(words)).next().is_some()
 }
 
 /// Renders the configuration keys that refer to `accounts`, with the addresses that they have in this run. `plan` must

@@ -11,10 +11,11 @@ use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::{Ms, Network, Node, Plan, Role, Version};
-use trialnet_rpc::{ClientFactory, Connection, NodeClient};
+use trialnet_rpc::{ClientFactory, Connection, NodeClient, Rpc, RpcFuture};
 
 use crate::adapter::capabilities::{ChainCapabilities, Configuration};
 use crate::adapter::info::ChainInfo;
+use crate::config::ConfigProblem;
 use crate::error::ChainError;
 use crate::keys::ExternalKeys;
 use crate::topology;
@@ -55,6 +56,12 @@ pub trait Chain: Send + Sync {
     /// If an output is unusable, or shows that a key of the scenario would have no effect.
     fn detect(&self, _plan: &Plan, _outputs: &JobOutputs) -> Result<BTreeMap<String, serde_json::Value>, ChainError> {
         Ok(BTreeMap::new())
+    }
+
+    /// Asks a node of a new chain, at its first block, whether a key that [`Self::detect`] could only infer is right.
+    /// Returns the problem with that key, if any.
+    fn check_detected<'a>(&'a self, _plan: &'a Plan, _rpc: &'a Rpc) -> RpcFuture<'a, Option<ConfigProblem>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// Computes further variables for the templates of the definition's components and files, after its jobs have run.

@@ -147,6 +147,10 @@ impl Chain for CosmosSdk {
         detect::detect(plan, setup_output(outputs)?)
     }
 
+    fn check_detected<'a>(&'a self, plan: &'a Plan, rpc: &'a Rpc) -> RpcFuture<'a, Option<ConfigProblem>> {
+        Box::pin(detect::check_power_reduction(plan, rpc))
+    }
+
     fn variables(
         &self,
         plan: &Plan,

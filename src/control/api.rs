@@ -154,7 +154,8 @@ pub struct Account {
     /// address.
     #[serde(default)]
     pub mnemonic: String,
-    /// The secp256k1 private key: 32 bytes in hex.
+    /// The secp256k1 private key: 32 bytes in hex. Empty if the mnemonic is a secret.
+    #[serde(default)]
     pub private_key: String,
     /// The compressed public key: 33 bytes in hex.
     pub public_key: String,
@@ -207,6 +208,11 @@ pub struct StepResult {
     pub exit_code: u8,
     /// The last observation, or the reason for the failure.
     pub observed: String,
+    /// The result of a transaction, a proposal or a kept query, as templates read it. A transaction has one when it is
+    /// committed, so `expect.tx` returns it. Null for any other step.
+    #[serde(default)]
+    #[schemars(with = "Option<Object>")]
+    pub result: Option<Value>,
     /// The findings of the run since the step was sent, as in `verdict.json`.
     #[schemars(with = "Vec<Object>")]
     pub findings: Vec<Finding>,

@@ -207,7 +207,7 @@ impl LiveRun {
             .as_ref()
             .map_or(undecided, |result| to_step_state(result.state, undecided));
         let has_begun = result.as_ref().is_some_and(|result| result.began_ms.is_some());
-        let mut observed = result.map(|result| result.observed).unwrap_or_default();
+        let (mut observed, result) = result.map_or_default(|report| (report.observed, report.result));
         let mut findings = lock(&self.progress).findings();
         findings.retain(|finding| !known_findings.contains(finding));
         // An action can complete although the judge has a finding about it.
@@ -233,6 +233,7 @@ impl LiveRun {
             state,
             exit_code: step_exit_code(state, &findings),
             observed,
+            result,
             findings,
             warnings: draft
                 .warnings

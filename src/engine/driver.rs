@@ -456,6 +456,12 @@ impl RunDriver {
     /// Brings a network that has its first block into the state on which the steps and the faults rely.
     async fn prepare_for_steps(&self, network: &Network) -> Result<(), InfraError> {
         Box::pin(check_first_block_time(network)).await?;
+        if let Some(rpc) = network.rpc.get(network.first_node())
+            && let Ok(Some(problem)) = self.chain.check_detected(&network.plan, rpc).await
+        {
+            let error = InfraError::new(InfraCode::ConfigKey, problem.message);
+            return Err(error.with_help(problem.help.unwrap_or_default()));
+        }
         self.wait_until_caught_up().await;
         if self.chain.info().needs_warm_up {
             warm_up(network).await;

@@ -9,6 +9,7 @@ mod bypass;
 mod byzantine;
 mod chain;
 mod chaos;
+mod application;
 mod cli;
 mod combinations;
 mod crash;

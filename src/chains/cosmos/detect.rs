@@ -6,17 +6,19 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trialnet_chain::accounts::COIN_TYPE;
 use trialnet_chain::genesis::path;
+use trialnet_chain::network::genesis_validators;
 use trialnet_chain::{ChainError, ConfigProblem, PathError};
 use trialnet_model::definition::FileSource;
 use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Network, Plan};
+use trialnet_rpc::{Rpc, RpcError};
 
 use super::config::{
     ACCOUNT_KEY_TYPE, BECH32_PREFIX, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES,
     OPERATOR_PREFIX, POWER_REDUCTION,
 };
-use super::accounts::parse_address;
+use super::accounts::{parse_address, power_reduction};
 use super::defaults::APP_FILE;
 use super::fee::GasPrices;
 use super::tx::{COSMOS_COIN_TYPE, DEFAULT_COMMISSION, DEFAULT_POWER_REDUCTION, SECP256K1, is_ethereum_key};
@@ -77,6 +79,25 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
         values.insert(key.clone(), network.config.get(key).unwrap_or(value).clone());
     }
     Ok(values)
+}
+
+/// Compares the voting powers that a node reports with the plan's. Returns a problem that names the chain's power
+/// reduction, if trialnet has staked for a higher one. With a lower one, the chain has no validators and exits.
+pub(super) async fn check_power_reduction(plan: &Plan, rpc: &Rpc) -> Result<Option<ConfigProblem>, RpcError> {
+    let assumed = power_reduction(&plan.network);
+    let data = &plan.network.data;
+    if assumed == DEFAULT_POWER_REDUCTION || data.from.is_some() || !data.directories.is_empty() {
+        return Ok(None);
+    }
+    let validators = rpc.validators(None).await?.validators;
+    let reported: u128 = validators.iter().map(|validator| u128::from(validator.power)).sum();
+    let planned: u128 = genesis_validators(plan).map(|node| u128::from(node.power)).sum();
+    let Some(factor @ 10..) = reported.checked_div(planned) else {
+        return Ok(None);
+    };
+    let message = format!("the validators have {factor} times the voting power that the scenario gives them");
+    let help = format!("set `{POWER_REDUCTION} = {}` in `[network.config]`", assumed / factor);
+    Ok(Some(ConfigProblem::of_value(message).with_help(help)))
 }
 
 /// The state of the modules in the genesis.

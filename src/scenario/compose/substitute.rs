@@ -118,7 +118,10 @@ impl Substitution<'_> {
 
     fn is_in_template(&self) -> bool {
         // A network's own `data` is not a template.
-        self.is_below(&TEMPLATE_KEYS) || self.is_below(&["groups"]) && self.is_below(&["data"])
+        self.is_below(&TEMPLATE_KEYS)
+            || self.is_below(&["groups"]) && self.is_below(&["data"])
+            || self.is_below(&["propose"]) && self.is_below(&["params"])
+            || self.keys.iter().rev().take(2).eq(["to", "tx"])
     }
 
     fn is_below(&self, keys: &[&str]) -> bool {
