@@ -142,26 +142,28 @@ pub mod chain {
     pub use trialnet_chain::{
         Accounts, BalanceQueries, Balances, Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables,
         ConfigProblem, Configuration, Contracts, EmptyBlocks, GenesisReports, Governance, HOME, Ibc, Jailing,
-        JobOutputs, MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalContent, ProposalStatus, RPC,
-        Route, SENDERS, StateSync, Transactions, TrustOptions, TxRequest, ValidatorKey, ValidatorVotes, chain_id,
+        JobOutputs, MembershipMethod, Messages, NodeCost, P2P, PathError, PowerTransactions, ProposalContent,
+        ProposalStatus, RPC, Route, SENDERS, StateSync, Transactions, TrustOptions, TxRequest, ValidatorKey,
+        ValidatorVotes, chain_id,
     };
     pub use trialnet_chains::Registry;
     pub use trialnet_model::definition::query::Queries;
     pub use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses, NodeSpec};
     pub use trialnet_model::definition::{Component, Definition, Executable, Handshake, Job, Port};
     pub use trialnet_model::plan::binary::Download;
-    pub use trialnet_model::record::release::ModuleSettings;
     pub use trialnet_model::plan::command::{CommandLine, Exec};
     pub use trialnet_model::plan::ibc::{ChannelEscrow, PacketState, Transfer};
     pub use trialnet_model::plan::membership::PowerChange;
     pub use trialnet_model::plan::upgrade::Proposal;
     pub use trialnet_model::quorum::ConsensusModel;
+    pub use trialnet_model::record::release::ModuleSettings;
     pub use trialnet_model::record::{Header, RpcFailure};
     pub use trialnet_model::series::BuiltinSeries;
     pub use trialnet_model::{KeySecret, KeySeed, Load, Ms, Network, Node, Role, Version};
     pub use trialnet_rpc::{
-        AppState, BatchFuture, BlockTxs, CometClient, Committed, TxDetails, Connection, EthClient, Leader, MAX_HEADERS,
-        Misbehavior, NodeClient, Participants, Peers, Rpc, RpcError, RpcFuture, Status, Validator, ValidatorSet,
+        AppState, BatchFuture, BlockTxs, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS,
+        Misbehavior, NodeClient, Participants, Peers, Rpc, RpcError, RpcFuture, Status, TxDetails, Validator,
+        ValidatorSet,
     };
     pub use trialnet_template::PLACEHOLDER;
 }

@@ -161,7 +161,9 @@ fn describe_key(plan: &Plan, name: &str) -> Value {
 }
 
 fn is_secret(words: &str) -> bool {
-    secrets::referenced_variables(&secrets::current().mask_str(words)).next().is_some()
+    secrets::referenced_variables(&secrets::current().mask_str(words))
+        .next()
+        .is_some()
 }
 
 /// Renders the configuration keys that refer to `accounts`, with the addresses that they have in this run. `plan` must

@@ -262,8 +262,8 @@ fn file(path: &str, content: impl Into<Content>) -> File {
 const SECRET_NAMES: [&str; 5] = ["key", "secret", "jwt", "mnemonic", "password"];
 
 /// Returns the files with these paths in the home directory. A file is secret if it is copied from the host, if its
-/// template is a private file or mentions `private`, or if its path suggests a secret. It is left out if its template
-/// renders as `omit`.
+/// template is a private file or mentions `private` or `mnemonic`, or if its path suggests a secret. It is left out if
+/// its template renders as `omit`.
 pub fn render_files(sources: &BTreeMap<String, FileSource>, variables: &Variables) -> Result<Vec<File>, TemplateError> {
     let mut files = Vec::new();
     for (path, source) in sources {
@@ -275,8 +275,9 @@ pub fn render_files(sources: &BTreeMap<String, FileSource>, variables: &Variable
                     continue;
                 }
                 let has_secret_name = SECRET_NAMES.iter().any(|word| path.contains(word));
+                let reads_secret = text.contains("private") || text.contains("mnemonic");
                 files.push(File {
-                    secret: template.is_private() || text.contains("private") || has_secret_name,
+                    secret: template.is_private() || reads_secret || has_secret_name,
                     ..file(path, content)
                 });
             }

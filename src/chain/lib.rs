@@ -22,7 +22,8 @@ pub use self::accounts::{describe_accounts, render_config_templates};
 pub use self::adapter::capabilities::{
     Accounts, BalanceQueries, Balances, ChainCapabilities, Configuration, Contracts, ConvertedAccounts, EmptyBlocks,
     GenesisReports, Governance, Ibc, InputGenerator, InputTarget, Jailing, MembershipMethod, Messages,
-    PowerTransactions, ProposalContent, ProposalStatus, ReadyMadeHome, Route, StateSync, Transactions, TrustOptions, TxRequest, ValidatorVotes,
+    PowerTransactions, ProposalContent, ProposalStatus, ReadyMadeHome, Route, StateSync, Transactions, TrustOptions,
+    TxRequest, ValidatorVotes,
 };
 pub use self::adapter::info::{ChainInfo, NodeCost};
 pub use self::adapter::layout::{HOME, NodeLayout, P2P, RPC};

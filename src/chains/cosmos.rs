@@ -37,8 +37,8 @@ use std::sync::LazyLock;
 
 use accounts::{account, account_number, configured_denom, denom, operator, power_reduction};
 use config::{
-    ACCOUNT_KEY_TYPE, POWER_REDUCTION, BECH32_PREFIX, BOND_DENOM, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION,
-    MINIMUM_GAS_PRICES, OPERATOR_PREFIX,
+    ACCOUNT_KEY_TYPE, BECH32_PREFIX, BOND_DENOM, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE,
+    GOV_VERSION, MINIMUM_GAS_PRICES, OPERATOR_PREFIX, POWER_REDUCTION,
 };
 use defaults::APP_FILE;
 use fee::{GasPrices, is_denom};
@@ -263,12 +263,16 @@ impl Configuration for CosmosSdk {
             ACCOUNT_KEY_TYPE if !value.as_str().is_some_and(|url| url.starts_with('/')) => Err(
                 ConfigProblem::wrong_value(key, "a type URL such as \"/cosmos.crypto.secp256k1.PubKey\"", value),
             ),
-            COIN_TYPE if value.as_u64().is_none_or(|number| number >= 1 << 31) => {
-                Err(ConfigProblem::wrong_value(key, "a coin type of SLIP-44, such as 118", value))
-            }
-            POWER_REDUCTION if accounts::parse_power_reduction(value).is_none() => {
-                Err(ConfigProblem::wrong_value(key, "a power of ten up to 10^18, such as 1000000", value))
-            }
+            COIN_TYPE if value.as_u64().is_none_or(|number| number >= 1 << 31) => Err(ConfigProblem::wrong_value(
+                key,
+                "a coin type of SLIP-44, such as 118",
+                value,
+            )),
+            POWER_REDUCTION if accounts::parse_power_reduction(value).is_none() => Err(ConfigProblem::wrong_value(
+                key,
+                "a power of ten up to 10^18, such as 1000000",
+                value,
+            )),
             COMMISSION_RATE if decimal::from_json(value).is_none_or(|rate| rate > decimal::ONE) => Err(
                 ConfigProblem::wrong_value(key, "a rate from 0 to 1, such as 0.1", value),
             ),
@@ -892,6 +896,8 @@ mod tests {
                 power,
             },
             node: "validator-0".into(),
+            fails: None,
+            from: None,
         }
     }
 

@@ -70,7 +70,10 @@ impl Environment {
             let addresses = external_addresses(&published.network, on_host);
             networks.push((published.name, published.network.variables_at(&addresses, None)));
         }
-        variables.with_step_outputs(&outputs).with_step_results(&results).with_networks(networks)
+        variables
+            .with_step_outputs(&outputs)
+            .with_step_results(&results)
+            .with_networks(networks)
     }
 
     /// Returns the environment variables that describe all networks to a command on the host or in a node.

@@ -45,7 +45,12 @@ pub(crate) fn describe_tx(hash: &str, tx: &Committed, details: Option<TxDetails>
         }
     }
     if tx.code != 0 {
-        result["error"] = if error.is_empty() { format!("code {}", tx.code) } else { error }.into();
+        result["error"] = if error.is_empty() {
+            format!("code {}", tx.code)
+        } else {
+            error
+        }
+        .into();
     }
     result
 }
@@ -65,10 +70,18 @@ mod tests {
 
     #[test]
     fn finds_each_notation_of_a_result_and_no_other_step() {
-        for template in ["{{ steps.pay.hash }}", "{{ steps['pay'] }}", "{{ steps[\"pay\"].height }}"] {
+        for template in [
+            "{{ steps.pay.hash }}",
+            "{{ steps['pay'] }}",
+            "{{ steps[\"pay\"].height }}",
+        ] {
             assert!(reads_result(&json!([template]).to_string(), "pay"), "{template}");
         }
-        for template in ["{{ steps.payout.hash }}", "{{ steps['pay-2'] }}", "pay {{ steps.other }}"] {
+        for template in [
+            "{{ steps.payout.hash }}",
+            "{{ steps['pay-2'] }}",
+            "pay {{ steps.other }}",
+        ] {
             assert!(!reads_result(&json!([template]).to_string(), "pay"), "{template}");
         }
     }

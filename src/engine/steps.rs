@@ -59,9 +59,9 @@ use self::membership::ValidatorSet;
 use self::messages::MessageEncoder;
 use self::objects::Objects;
 use self::propose::propose;
+pub(crate) use self::readings::start_scraping;
 use self::readings::{record_kept_value, start_polling};
 use self::release::upgrade_with_release_note;
-pub(crate) use self::readings::start_scraping;
 use self::repeat::RepeatedFaults;
 use self::revisions::Revisions;
 use self::run::Commands;
@@ -366,7 +366,14 @@ impl StepRunner {
             Action::Run(run) => Box::pin(self.commands.run_command(network, step, run)).await?,
             Action::Tx(tx) => Box::pin(self.transactions.submit_tx(network, step.index, tx)).await?,
             Action::Propose(proposal) => {
-                Box::pin(propose(network, &self.environment, &self.messages, step.index, proposal)).await?;
+                Box::pin(propose(
+                    network,
+                    &self.environment,
+                    &self.messages,
+                    step.index,
+                    proposal,
+                ))
+                .await?;
             }
             Action::Join { .. } | Action::Expect(_) => {}
             Action::Evict { nodes, drain } => {

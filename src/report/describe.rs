@@ -3,13 +3,13 @@
 use itertools::Itertools;
 use trialnet_model::kubernetes::objects::StepChange;
 use trialnet_model::plan::command::Place;
+use trialnet_model::plan::governance::Propose;
 use trialnet_model::plan::membership::ChangeMethod;
 use trialnet_model::plan::upgrade::{KeyMove, OnFailure, Proposal, Settings, Strategy, Upgrade};
 use trialnet_model::verdict::{StepEnd, StepReport};
-use trialnet_model::plan::governance::Propose;
-use trialnet_model::{Tx, 
+use trialnet_model::{
     Action, Call, Condition, Expect, Fault, FaultDuration, LinkSet, Network, NodeName, OnRestart, Plan, Snapshot,
-    StartCondition, Step, Targets, TxBody, Window, count,
+    StartCondition, Step, Targets, Tx, TxBody, Window, count,
 };
 
 use crate::node_names::{NAMES_WIDTH, format_node_names};
@@ -92,7 +92,11 @@ fn describe_proposal(propose: &Propose) -> String {
     while let Some((path, value)) = pending.pop() {
         match value.as_object() {
             Some(table) => pending.extend(table.iter().rev().map(|(key, inner)| (format!("{path}.{key}"), inner))),
-            None => parts.push(format!("{} = {}", path.trim_prefix('.'), ellipsize(&value.to_string(), 40))),
+            None => parts.push(format!(
+                "{} = {}",
+                path.trim_prefix('.'),
+                ellipsize(&value.to_string(), 40)
+            )),
         }
     }
     format!("propose {}", parts.join(", "))
@@ -100,11 +104,17 @@ fn describe_proposal(propose: &Propose) -> String {
 
 /// Names the types of the messages in a template without their packages, such as `MsgSend`.
 fn name_messages(template: &serde_json::Value) -> String {
-    let list = template.as_array().map_or(std::slice::from_ref(template), Vec::as_slice);
+    let list = template
+        .as_array()
+        .map_or(std::slice::from_ref(template), Vec::as_slice);
     let names: Vec<&str> = (list.iter())
         .filter_map(|message| message["@type"].as_str()?.rsplit('.').next())
         .collect();
-    if names.is_empty() { "a message".to_owned() } else { names.join(", ") }
+    if names.is_empty() {
+        "a message".to_owned()
+    } else {
+        names.join(", ")
+    }
 }
 
 fn describe_failure(fails: Option<&str>) -> String {

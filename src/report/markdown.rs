@@ -42,10 +42,18 @@ pub fn ending(suite: &Suite) -> String {
     let mut parts = vec![rows_without_result(suite)];
     for result in &suite.results {
         let report = &result.last.report;
-        for upgrade in report.networks.values().chain([report]).flat_map(|network| &network.upgrades) {
+        for upgrade in report
+            .networks
+            .values()
+            .chain([report])
+            .flat_map(|network| &network.upgrades)
+        {
             if let Some(note) = &upgrade.release {
                 let (id, scenario) = (as_code(&upgrade.id), as_code(&report.scenario));
-                parts.push(format!("\n### Upgrade {id} in {scenario}: {}\n", result.describe_verdict()));
+                parts.push(format!(
+                    "\n### Upgrade {id} in {scenario}: {}\n",
+                    result.describe_verdict()
+                ));
                 parts.push(format_release(upgrade, note));
             }
         }
@@ -66,11 +74,14 @@ fn format_release(upgrade: &UpgradeReport, note: &ReleaseNote) -> String {
     match &note.changes {
         None => {}
         Some(Err(reason)) => lines.push(format!("- Changes: unknown, because of {}", as_code(reason))),
-        Some(Ok(changes)) if changes.is_empty() => lines.push("- No module version and no parameter changed.".to_owned()),
+        Some(Ok(changes)) if changes.is_empty() => {
+            lines.push("- No module version and no parameter changed.".to_owned())
+        }
         Some(Ok(changes)) => {
             lines.push("\n| module version or parameter | before | after |\n|---|---|---|".to_owned());
             for change in changes {
-                let [old, new] = [&change.old, &change.new].map(|value| value.as_deref().map_or("none".to_owned(), as_code));
+                let [old, new] =
+                    [&change.old, &change.new].map(|value| value.as_deref().map_or("none".to_owned(), as_code));
                 lines.push(format!("| {} | {old} | {new} |", as_code(&change.name)));
             }
         }
@@ -83,7 +94,12 @@ fn format_binary(binary: &ReleasedBinary) -> String {
     if !binary.reported.is_empty() {
         parts.push(format!("version {}", as_code(&binary.reported)));
     }
-    parts.extend(binary.checksums.iter().map(|checksum| format!("SHA-256 {}", as_code(checksum))));
+    parts.extend(
+        binary
+            .checksums
+            .iter()
+            .map(|checksum| format!("SHA-256 {}", as_code(checksum))),
+    );
     parts.join(", ")
 }
 

@@ -20,7 +20,10 @@ use trialnet_model::verdict::{FaultReport, Finding, ObligationState, Report, Ste
 use trialnet_model::{Ms, Plan, ScenarioPlan, count};
 
 use self::reproduce::reproduce_command;
-use self::rows::{format_changes, format_downtime, format_coverage, format_fault, format_finality, format_migrations, format_upgrade, undeclared_halts};
+use self::rows::{
+    format_changes, format_coverage, format_downtime, format_fault, format_finality, format_migrations, format_upgrade,
+    undeclared_halts,
+};
 use crate::describe::step_result;
 use crate::layout::{PLAN, RECORDS, REPLAY, network_path};
 use crate::log_quotes::Quotes;
@@ -417,7 +420,12 @@ impl Summary<'_> {
         self.push_list("memory", series_lines::memory_growth(report).take(MAX_LIST_LINES));
         let migrations = report.upgrades.iter().filter_map(format_migrations);
         self.push_list("migration", migrations.take(MAX_LIST_LINES));
-        let released = || report.upgrades.iter().filter_map(|upgrade| Some((&upgrade.id, upgrade.release.as_ref()?)));
+        let released = || {
+            report
+                .upgrades
+                .iter()
+                .filter_map(|upgrade| Some((&upgrade.id, upgrade.release.as_ref()?)))
+        };
         let downtimes = released().map(|(id, note)| format_downtime(id, note));
         self.push_list("downtime", downtimes.take(MAX_LIST_LINES));
         let changes = released().filter_map(|(id, note)| format_changes(id, note, is_full));

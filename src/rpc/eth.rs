@@ -64,11 +64,16 @@ impl EthClient {
     /// Returns the reason for which the transaction `hash` has failed. A receipt has none, so this repeats the call on
     /// the state before its block.
     async fn explain_failure(&self, hash: &str, height: u64) -> Result<String, RpcError> {
-        let tx: Value = self.call("eth_getTransactionByHash", json!([format!("0x{hash}")])).await?;
+        let tx: Value = self
+            .call("eth_getTransactionByHash", json!([format!("0x{hash}")]))
+            .await?;
         let call = json!({
             "from": tx["from"], "to": tx["to"], "gas": tx["gas"], "value": tx["value"], "data": tx["input"],
         });
-        match self.call::<Value>("eth_call", json!([call, hex(height.saturating_sub(1))])).await {
+        match self
+            .call::<Value>("eth_call", json!([call, hex(height.saturating_sub(1))]))
+            .await
+        {
             Err(RpcError::Refused { message, .. }) => Ok(message),
             Err(error) => Err(error),
             Ok(_) => Ok("execution reverted".to_owned()),
@@ -367,7 +372,8 @@ impl NodeClient for EthClient {
         Box::pin(async move {
             let (method, params) = get_receipt(hash);
             let effects: Option<Effects> = self.call(method, params).await?;
-            let effects = effects.ok_or_else(|| RpcError::refused(0, format!("the node has no receipt for 0x{hash}")))?;
+            let effects =
+                effects.ok_or_else(|| RpcError::refused(0, format!("the node has no receipt for 0x{hash}")))?;
             let mut details = TxDetails {
                 gas_used: effects.gas_used.0,
                 events: effects.logs.unwrap_or_default().into(),

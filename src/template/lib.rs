@@ -181,7 +181,9 @@ impl Variables {
     pub fn with_step_results(mut self, results: &BTreeMap<String, Json>) -> Self {
         let known = self.0.get("steps").and_then(Value::downcast_object_ref::<Table>);
         let mut steps = known.cloned().unwrap_or_default();
-        steps.0.extend(results.iter().map(|(id, result)| (id.clone(), from_json(result))));
+        steps
+            .0
+            .extend(results.iter().map(|(id, result)| (id.clone(), from_json(result))));
         self.0.insert("steps".to_owned(), Value::from_object(steps));
         self
     }

@@ -96,9 +96,14 @@ mod tests {
     fn a_hundred_draws_have_both_ends_earlier_values_and_many_others() {
         for seed in 0..200 {
             let (mut rng, mut earlier) = (SeededRng::new(seed, ""), VecDeque::new());
-            let draws: Vec<_> = (0..100).map(|_| draw_integer(&mut rng, 5..=1_000_004, &mut earlier)).collect();
+            let draws: Vec<_> = (0..100)
+                .map(|_| draw_integer(&mut rng, 5..=1_000_004, &mut earlier))
+                .collect();
             assert!(draws.contains(&5) && draws.contains(&1_000_004), "seed {seed}");
-            let inner: Vec<_> = draws.iter().filter(|number| (70_000..1_000_000).contains(*number)).collect();
+            let inner: Vec<_> = draws
+                .iter()
+                .filter(|number| (70_000..1_000_000).contains(*number))
+                .collect();
             let distinct: std::collections::BTreeSet<_> = inner.iter().collect();
             assert!((25..inner.len()).contains(&distinct.len()), "seed {seed}");
         }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use trialnet_model::BackendKind;
 use trialnet_model::verdict::Verdict;
 use trialnet_scenario::Options;
 
@@ -58,7 +59,11 @@ impl Session {
     #[track_caller]
     fn fail(&self, step: &str, code: &str, text: &str) {
         let answer = self.send(step);
-        assert_eq!((&answer["state"], &answer["findings"][0]["code"]), (&json!("failed"), &json!(code)), "{answer:#}");
+        assert_eq!(
+            (&answer["state"], &answer["findings"][0]["code"]),
+            (&json!("failed"), &json!(code)),
+            "{answer:#}"
+        );
         assert!(answer["observed"].as_str().unwrap().contains(text), "{answer:#}");
     }
 
@@ -82,46 +87,84 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
     require_binary("wasmd-0.60.11");
     let session = Session::start(WASMD);
     let balance = |rest: &str| {
-        format!("expect.rpc = {{ port = 'rest', request = '/cosmos/bank/v1beta1/balances/{ADDRESS}#/balances/0/amount'{rest} }}")
+        format!(
+            "expect.rpc = {{ port = 'rest', request = '/cosmos/bank/v1beta1/balances/{ADDRESS}#/balances/0/amount'{rest} }}"
+        )
     };
-    assert_eq!(session.pass(&format!("id = 'before'\n{}", balance(""))), json!({ "value": "1000" }));
+    assert_eq!(
+        session.pass(&format!("id = 'before'\n{}", balance(""))),
+        json!({ "value": "1000" })
+    );
     session.pass("tx = { from = 'validator-0', to = 'alice', amount = '5stake' }");
     let result = session.pass("expect.tx = {}");
     assert_eq!(result["events"]["transfer"]["recipient"], ADDRESS);
-    assert!(result["gas_used"].as_u64() > Some(0) && result["height"].as_u64() > Some(0), "{result}");
+    assert!(
+        result["gas_used"].as_u64() > Some(0) && result["height"].as_u64() > Some(0),
+        "{result}"
+    );
     session.pass(&balance(", equals = '{{ steps.before.value | int + 5 }}'"));
     session.fail(&balance(", equals = '{{ steps.before.value }}'"), "expect/rpc", "1005");
     // The payment has used a sequence number of the operator that the plan does not show.
     session.pass("validators.powers.validator-0 = 12");
 
     let contract = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios/cosmos-sdk/purse.wasm");
-    let store = format!("'@type' = '/cosmwasm.wasm.v1.MsgStoreCode', wasm_byte_code.file = '{}'", contract.display());
-    session.pass(&format!("id = 'store'\ntx = {{ from = 'alice', message = {{ {store} }} }}"));
+    let store = format!(
+        "'@type' = '/cosmwasm.wasm.v1.MsgStoreCode', wasm_byte_code.file = '{}'",
+        contract.display()
+    );
+    session.pass(&format!(
+        "id = 'store'\ntx = {{ from = 'alice', message = {{ {store} }} }}"
+    ));
     session.pass(&format!(
         "expect.rpc = {{ grpc = 'cosmwasm.wasm.v1.Query/Code', body.code_id = '{{{{ steps.store.events.store_code.code_id }}}}', \
          pointer = '/code_info/creator', equals = '{ADDRESS}' }}"
     ));
 
-    let pay = |amount: u64, error: &str| format!("tx = {{ from = 'alice', to = 'bob', amount = '{amount}stake', fails = '{error}' }}");
+    let pay = |amount: u64, error: &str| {
+        format!("tx = {{ from = 'alice', to = 'bob', amount = '{amount}stake', fails = '{error}' }}")
+    };
     session.pass(&pay(5000, "insufficient funds"));
     session.fail(&pay(5000, "unauthorized"), "expect/tx", "another error");
     session.fail(&pay(1, "insufficient funds"), "expect/tx", "it succeeded");
 
-    session.fail("propose = { params.gov.quorum = 0.5, votes.validator = 'no' }", "expect/proposal", "rejected");
-    session.fail("propose = { params.gov.quorum = 0.5, fails = 'rejected' }", "expect/proposal", "passed");
-    session.pass("expect.rpc = { port = 'rest', request = '/cosmos/gov/v1/params/tallying#/params/quorum', equals = 0.5 }");
+    session.fail(
+        "propose = { params.gov.quorum = 0.5, votes.validator = 'no' }",
+        "expect/proposal",
+        "rejected",
+    );
+    session.fail(
+        "propose = { params.gov.quorum = 0.5, fails = 'rejected' }",
+        "expect/proposal",
+        "passed",
+    );
+    session.pass(
+        "expect.rpc = { port = 'rest', request = '/cosmos/gov/v1/params/tallying#/params/quorum', equals = 0.5 }",
+    );
     let send = "'@type' = '/cosmos.bank.v1beta1.MsgSend', to_address = '{{ accounts.bob.address }}'";
-    let spend = format!("propose = {{ message = {{ {send}, amount = [{{ denom = 'stake', amount = '9' }}] }}, fails = 'insufficient funds' }}");
+    let spend = format!(
+        "propose = {{ message = {{ {send}, amount = [{{ denom = 'stake', amount = '9' }}] }}, fails = 'insufficient funds' }}"
+    );
     assert_eq!(session.pass(&spend)["proposal_id"], 3);
 
-    let upgrade = "upgrade = { to = 'new', plan = 'v0.60', changes = ['modules', 'params.protocolpool.distribution_frequency'] }";
-    session.fail(upgrade, "upgrade/changes", "; params.protocolpool.enabled_distribution_denoms added");
+    let upgrade =
+        "upgrade = { to = 'new', plan = 'v0.60', changes = ['modules', 'params.protocolpool.distribution_frequency'] }";
+    session.fail(
+        upgrade,
+        "upgrade/changes",
+        "; params.protocolpool.enabled_distribution_denoms added",
+    );
     session.run(&["down"]);
     let verdict = fs::read_to_string(session.0.path().join("run/verdict.json")).unwrap();
     let note = &serde_json::from_str::<Value>(&verdict).unwrap()["upgrades"][0]["release"];
-    assert_eq!(note["changes"]["Ok"][0], json!({ "name": "modules.epochs", "old": null, "new": "1" }));
+    assert_eq!(
+        note["changes"]["Ok"][0],
+        json!({ "name": "modules.epochs", "old": null, "new": "1" })
+    );
     assert!(note["old"]["checksums"][0].is_string() && note["old"]["checksums"] != note["new"]["checksums"]);
-    assert_eq!((&note["old"]["reported"], &note["new"]["reported"]), (&json!("0.55.1"), &json!("0.60.11")));
+    assert_eq!(
+        (&note["old"]["reported"], &note["new"]["reported"]),
+        (&json!("0.55.1"), &json!("0.60.11"))
+    );
     for file in ["plan.json", "records.jsonl", "replay.toml"] {
         let text = fs::read_to_string(session.0.path().join("run").join(file)).unwrap();
         assert!(!text.contains("abandon"), "{file} has the mnemonic");
@@ -140,7 +183,9 @@ fn an_ethereum_account_pays_and_is_rejected() {
     session.pass("id = 'reverter'\ntx = { from = 'validator-0', code = '0x6005600c60003960056000f360006000fd' }");
     // A wallet can spend nearly all that it has.
     let new_account = "0x70997970c51812dc3a010c7d01b50e0d17dc79c8";
-    session.pass(&format!("tx = {{ from = 'alice', to = '{new_account}', amount = '990000000gwei' }}"));
+    session.pass(&format!(
+        "tx = {{ from = 'alice', to = '{new_account}', amount = '990000000gwei' }}"
+    ));
     assert_eq!(session.pass("expect.tx = {}")["gas_used"], 21_000);
     let result = session.pass("expect.tx.of = 'reverter'");
     assert_eq!(result["contract"].as_str().map(str::len), Some(42), "{result}");
@@ -181,10 +226,17 @@ fn a_generated_load_finds_the_lowest_value_of_a_million() {
         "#;
     fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
     let mut command = support::trialnet(dir.path());
-    let output = command.args(["run", "scenario.toml", "--dir", "run", "--seed", "1"]).output().unwrap();
+    let output = command
+        .args(["run", "scenario.toml", "--dir", "run", "--seed", "1"])
+        .output()
+        .unwrap();
     let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
     let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
-    assert_verdict(&serde_json::from_slice(&report).unwrap(), Verdict::LivenessFailed, &text);
+    assert_verdict(
+        &serde_json::from_slice(&report).unwrap(),
+        Verdict::LivenessFailed,
+        &text,
+    );
     assert!(text.contains("integer divide by zero"), "{text}");
 }
 
@@ -193,32 +245,83 @@ fn mistakes_in_accounts_and_proposals_are_found_before_the_run() {
     let other = "wasm1qyqszqgpqyqszqgpqyqszqgpqyqszqgpc0styh";
     let cases = [
         ("accounts.a.mnemonic = 'one two'", "", "it has 2 words"),
-        (&format!("accounts.a = {{ mnemonic = '{WORDS}', address = '{other}' }}"), "", "mutually exclusive"),
+        (
+            &format!("accounts.a = {{ mnemonic = '{WORDS}', address = '{other}' }}"),
+            "",
+            "mutually exclusive",
+        ),
         ("accounts.a.address = 'wasm1abc'", "", "invalid address"),
-        (&format!("accounts = {{ a.mnemonic = '{WORDS}', b.mnemonic = '{WORDS}' }}"), "", "the same account"),
-        (&format!("accounts.a.address = '{other}'"), "tx = { from = 'a', to = 'a', amount = '1stake' }", "cannot sign"),
-        ("accounts.bob = {}", "tx = { to = 'bobb', amount = '1stake' }", "did you mean `bob`?"),
+        (
+            &format!("accounts = {{ a.mnemonic = '{WORDS}', b.mnemonic = '{WORDS}' }}"),
+            "",
+            "the same account",
+        ),
+        (
+            &format!("accounts.a.address = '{other}'"),
+            "tx = { from = 'a', to = 'a', amount = '1stake' }",
+            "cannot sign",
+        ),
+        (
+            "accounts.bob = {}",
+            "tx = { to = 'bobb', amount = '1stake' }",
+            "did you mean `bob`?",
+        ),
         ("", "tx = { to = 'validator-0', amount = '1' }", "invalid amount"),
         ("", "tx = { amount = '1stake' }", "`amount` requires `to`"),
         ("", "tx = { value = 'a=b', fails = ' ' }", "must not be empty"),
-        ("", "tx = { value = 'a=b', fails = 'x' } }, { expect.tx = {}", "is meant to fail"),
+        (
+            "",
+            "tx = { value = 'a=b', fails = 'x' } }, { expect.tx = {}",
+            "is meant to fail",
+        ),
         ("", "tx.value = 'a=b' }, { expect.tx.fails = 'x'", "`tx.fails = "),
-        ("", "tx = { from = 'validator-0', message = { '@type' = '/x', code.file = '/no/such' } }", "cannot include"),
+        (
+            "",
+            "tx = { from = 'validator-0', message = { '@type' = '/x', code.file = '/no/such' } }",
+            "cannot include",
+        ),
         ("", "tx.code = './contract.wasm'", "MsgStoreCode"),
         ("", "propose = {}", "requires `params` or `message`"),
         ("", "propose.params.max_validators = 1", "must name a module"),
-        ("", "propose = { params.a.b = 1, votes.validator-7 = 'no' }", "unknown node or group"),
-        ("", "propose.params.a.b = '{{ steps.none.value }}'", "unknown name `none`"),
-        ("", "upgrade = { to = 'wasmd-0.60.11', plan = 'v', changes = ['bank'] }", "neither a module version"),
+        (
+            "",
+            "propose = { params.a.b = 1, votes.validator-7 = 'no' }",
+            "unknown node or group",
+        ),
+        (
+            "",
+            "propose.params.a.b = '{{ steps.none.value }}'",
+            "unknown name `none`",
+        ),
+        (
+            "",
+            "upgrade = { to = 'wasmd-0.60.11', plan = 'v', changes = ['bank'] }",
+            "neither a module version",
+        ),
         ("", "expect.rpc.request = '/status'", "neither tested nor kept"),
     ];
+    let options = Options {
+        seed: Some(1),
+        backend: BackendKind::Local,
+        chains: trialnet_chains::Registry::current(),
+    };
     for (keys, step, expected) in cases {
         let step = if step.is_empty() { "wait = '1s'" } else { step };
         let text = format!(
             "steps = [{{ {step} }}]\n[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 1\n{keys}"
         );
-        let errors = load_text("a.toml", &text, &Options::default()).unwrap_err();
+        let errors = load_text("a.toml", &text, &options).unwrap_err();
         let mut problems = errors.problems().iter();
-        assert!(problems.any(|problem| format!("{problem:?}").contains(expected)), "{text}\n{errors}");
+        assert!(
+            problems.any(|problem| format!("{problem:?}").contains(expected)),
+            "{text}\n{errors}"
+        );
     }
+}
+
+#[test]
+fn the_example_in_the_book_is_the_shipped_scenario() {
+    let scenario = include_str!("../../scenarios/cosmos-sdk/application.toml");
+    let (_, body) = scenario.split_once("\n\n").unwrap();
+    assert!(include_str!("../../docs/application.md").contains(body));
 }

@@ -49,6 +49,8 @@ impl Net {
                 power,
             },
             node: "validator-0".into(),
+            fails: None,
+            from: None,
         };
         let version = &self.plan.network.version;
         trialnet_chain::tx_bytes(

@@ -419,6 +419,8 @@ async fn a_transaction_to_a_hung_node_reports_the_hang() {
         id: "tx".to_owned(),
         node: "validator-1".to_owned(),
         body: TxBody::Raw("key=1".to_owned()),
+        fails: None,
+        from: None,
     };
     let steps = vec![("", Action::Wait(Ms(100))), ("tx", Action::Tx(tx))];
     let ended = run_with(plan(steps), Tamper::None, |memory, _, event| {
@@ -438,6 +440,8 @@ async fn a_transaction_that_fails_in_its_block_is_reported_without_an_expectatio
             id: "tx".to_owned(),
             node: "validator-1".to_owned(),
             body: TxBody::Raw("key=1".to_owned()),
+            fails: None,
+            from: None,
         };
         let steps = vec![("", progress(1)), ("tx", Action::Tx(tx)), ("", progress(5))];
         let ended = run_with(plan(steps), Tamper::None, move |memory, _, event| {

@@ -4,12 +4,12 @@
     reason = "tests print measurements and seeds for diagnosing a failure"
 )]
 
+mod application;
 mod binaries;
 mod bypass;
 mod byzantine;
 mod chain;
 mod chaos;
-mod application;
 mod cli;
 mod combinations;
 mod crash;

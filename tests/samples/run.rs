@@ -406,6 +406,7 @@ pub fn passed() -> Report {
         ended_ms: Some(end),
         observed: String::new(),
         overlap: None,
+        result: None,
     });
     let fault_report = |id: &str, kind: &str, targets: Vec<NodeName>, from: i64| FaultReport {
         id: id.into(),
@@ -608,6 +609,7 @@ pub fn oversized() -> Report {
             ended_ms: (index <= 60).then_some(2_000),
             observed: long.clone(),
             overlap: None,
+            result: None,
         })
         .collect();
     report.scenario = "a-name-of-forty-characters-which-is-most".into();

@@ -57,7 +57,12 @@ impl TaskOutput {
             Exit::Code(0) => {
                 let (stdout, stderr, files) = (last.stdout.into(), last.stderr.into(), output.files);
                 let log = output.log;
-                return Ok(JobOutput { stdout, stderr, log, files });
+                return Ok(JobOutput {
+                    stdout,
+                    stderr,
+                    log,
+                    files,
+                });
             }
             Exit::TimedOut => InfraCode::JobTimeout,
             Exit::Code(_) | Exit::Signal => InfraCode::JobFailed,

@@ -85,7 +85,11 @@ mod tests {
     fn an_error_names_the_cause_but_no_word() {
         assert_eq!(check(&generate(KeySeed::Public(1), "alice")), Ok(()));
         assert!(check("test junk").unwrap_err().starts_with("it has 2 words"));
-        assert!(check(&WORDS.replace("junk", "junc")).unwrap_err().starts_with("word 12 is"));
+        assert!(
+            check(&WORDS.replace("junk", "junc"))
+                .unwrap_err()
+                .starts_with("word 12 is")
+        );
         assert!(check(&WORDS.replace("junk", "test")).unwrap_err().contains("checksum"));
     }
 }

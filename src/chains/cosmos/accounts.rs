@@ -42,7 +42,9 @@ pub(super) fn power_reduction(network: &Network) -> u128 {
 /// Parses a power of ten up to 10^18, as a number or a string.
 pub(super) fn parse_power_reduction(value: &Value) -> Option<u128> {
     let number = value.to_string().trim_matches('"').parse().ok()?;
-    (0..=18).any(|exponent| number == 10_u128.pow(exponent)).then_some(number)
+    (0..=18)
+        .any(|exponent| number == 10_u128.pow(exponent))
+        .then_some(number)
 }
 
 /// Parses an address in Bech32 or in Ethereum's format. Returns the prefix of the former, and the bytes.

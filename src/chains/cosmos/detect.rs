@@ -14,11 +14,11 @@ use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Network, Plan};
 use trialnet_rpc::{Rpc, RpcError};
 
-use super::config::{
-    ACCOUNT_KEY_TYPE, BECH32_PREFIX, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION, MINIMUM_GAS_PRICES,
-    OPERATOR_PREFIX, POWER_REDUCTION,
-};
 use super::accounts::{parse_address, power_reduction};
+use super::config::{
+    ACCOUNT_KEY_TYPE, BECH32_PREFIX, COMMISSION_RATE, CONSENSUS_PREFIX, DENOM, FEE_MARKET, GAS_PRICE, GOV_VERSION,
+    MINIMUM_GAS_PRICES, OPERATOR_PREFIX, POWER_REDUCTION,
+};
 use super::defaults::APP_FILE;
 use super::fee::GasPrices;
 use super::tx::{COSMOS_COIN_TYPE, DEFAULT_COMMISSION, DEFAULT_POWER_REDUCTION, SECP256K1, is_ethereum_key};
@@ -58,7 +58,11 @@ pub(super) fn detect(plan: &Plan, job: &JobOutput) -> Result<BTreeMap<String, Va
     let key_type = configured_text(network, ACCOUNT_KEY_TYPE);
     let key_type = key_type.as_deref().or(printed_key_type(&job.log)).unwrap_or(SECP256K1);
     // No command prints it. A token with Ethereum's 18 decimals comes with Ethereum's keys.
-    let power_reduction = if is_ethereum_key(key_type) { decimal::ONE } else { DEFAULT_POWER_REDUCTION };
+    let power_reduction = if is_ethereum_key(key_type) {
+        decimal::ONE
+    } else {
+        DEFAULT_POWER_REDUCTION
+    };
     let has_base_fee = !state.text(BASE_FEE).is_empty() && state.text("feemarket.params.no_base_fee") != "true";
 
     let detected = json!({
@@ -147,7 +151,12 @@ fn printed_key_type(log: &str) -> Option<&str> {
 /// Returns the default of `--coin-type` in the help of `keys add`.
 fn printed_coin_type(log: &str) -> Option<u32> {
     let line = log.lines().find(|line| line.trim_start().starts_with("--coin-type"))?;
-    line.rsplit_once("(default ")?.1.trim_end().strip_suffix(')')?.parse().ok()
+    line.rsplit_once("(default ")?
+        .1
+        .trim_end()
+        .strip_suffix(')')?
+        .parse()
+        .ok()
 }
 
 fn split_words(output: &str) -> impl Iterator<Item = &str> {
@@ -161,7 +170,8 @@ fn check_address_prefixes(network: &Network, expected: &str) -> Result<(), Chain
             && let Some((Some(prefix), _)) = parse_address(text)
             && prefix != expected
         {
-            let reason = format!("`accounts.{name}` has an address of `{prefix}`, but this chain's are of `{expected}`");
+            let reason =
+                format!("`accounts.{name}` has an address of `{prefix}`, but this chain's are of `{expected}`");
             return Err(genesis::error(&reason));
         }
     }

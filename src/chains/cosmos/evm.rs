@@ -42,7 +42,9 @@ pub(super) fn set_addresses(app: &mut Value, ip: IpAddr, port_of: impl Fn(&str) 
 
 /// Returns the table `evm` of the `app.toml` that the setup `job` has written; `None` on a chain without an EVM.
 pub(super) fn read_settings(job: &JobOutput) -> Option<toml::Value> {
-    toml::from_slice::<toml::Table>(written_file(job, APP_FILE)).ok()?.remove("evm")
+    toml::from_slice::<toml::Table>(written_file(job, APP_FILE))
+        .ok()?
+        .remove("evm")
 }
 
 /// Returns `defaults`, the `config.toml` of the setup `job`, with the application's mempool if the EVM has one and
@@ -69,7 +71,10 @@ pub(super) fn add_token_metadata(state: &mut Value) {
         return;
     };
     // The list of a large genesis file has references in place of tables.
-    if known.iter().any(|token| token["base"].as_str().is_none_or(|base| base == denom)) {
+    if known
+        .iter()
+        .any(|token| token["base"].as_str().is_none_or(|base| base == denom))
+    {
         return;
     }
     let display = format!("whole{denom}");
@@ -112,6 +117,9 @@ mod tests {
         add_token_metadata(&mut state);
         let tokens = state["bank"]["denom_metadata"].as_array().unwrap();
         assert_eq!(tokens.len(), 1);
-        assert_eq!(tokens[0]["denom_units"][1], json!({ "denom": tokens[0]["display"], "exponent": 18 }));
+        assert_eq!(
+            tokens[0]["denom_units"][1],
+            json!({ "denom": tokens[0]["display"], "exponent": 18 })
+        );
     }
 }

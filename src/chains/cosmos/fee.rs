@@ -100,7 +100,9 @@ impl fmt::Display for GasPrices {
 /// Returns coins in JSON. They must be in the order of their denominations, as the SDK requires.
 pub(super) fn coins_in_json(coins: impl IntoIterator<Item = (String, u128)>) -> Value {
     let coins = coins.into_iter();
-    coins.map(|(denom, amount)| json!({ "denom": denom, "amount": amount.to_string() })).collect()
+    coins
+        .map(|(denom, amount)| json!({ "denom": denom, "amount": amount.to_string() }))
+        .collect()
 }
 
 /// Returns whether the SDK accepts `text` as the name of a token.

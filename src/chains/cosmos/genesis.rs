@@ -15,8 +15,8 @@ use trialnet_template::PLACEHOLDER;
 use super::accounts::{account, account_number, accounts, denom, notation, operator, power_reduction};
 use super::config::BOND_DENOM;
 use super::fee::{GasPrices, coins_in_json, is_denom};
-use super::{evm, import};
 use super::tx::{Candidate, DEFAULT_POWER_REDUCTION, GAS, STAKE, commission, is_ethereum_key};
+use super::{evm, import};
 use crate::cometbft::consensus_key;
 
 /// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
@@ -241,7 +241,11 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     }
     // Chains with an EVM demand their minimum price even in the genesis.
     let pays_fees = is_ethereum_key(&notation(plan).key_type);
-    let prices = if pays_fees { GasPrices::of(plan) } else { GasPrices::default() };
+    let prices = if pays_fees {
+        GasPrices::of(plan)
+    } else {
+        GasPrices::default()
+    };
     let chain = chain_id(plan);
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
     let numbered = genesis::initial_height(&plan.network.config) > Some(1);

@@ -282,7 +282,9 @@ fn parse_proposal_id(result: &[u8]) -> Result<u64, RpcError> {
 
 /// Parses the status of the proposal in a `QueryProposalResponse`.
 fn parse_status(response: &[u8]) -> Result<ProposalStatus, RpcError> {
-    let proto::Proposal { status, failed_reason, .. } = decode::<proto::QueryProposalResponse>(response)?.proposal;
+    let proto::Proposal {
+        status, failed_reason, ..
+    } = decode::<proto::QueryProposalResponse>(response)?.proposal;
     let outcome = match status {
         1 => "the proposal needs a larger deposit",
         2 => return Ok(ProposalStatus::Open),
@@ -351,7 +353,10 @@ mod tests {
         ] {
             let (type_url, message) = submit(version, minor, false).unwrap();
             assert_eq!(type_url, format!("/cosmos.gov.{version}.MsgSubmitProposal"));
-            assert_eq!(message.messages[0].type_url, format!("/cosmos.upgrade.v1beta1.{content}"));
+            assert_eq!(
+                message.messages[0].type_url,
+                format!("/cosmos.upgrade.v1beta1.{content}")
+            );
             assert_eq!(
                 (message.title.as_str(), message.summary.is_empty()),
                 (title, title.is_empty())
@@ -392,7 +397,11 @@ mod tests {
     fn parses_the_status_with_its_reason() {
         let of = |status, reason: &str| {
             let failed_reason = reason.to_owned();
-            let proposal = proto::Proposal { status, failed_reason, ..Default::default() };
+            let proposal = proto::Proposal {
+                status,
+                failed_reason,
+                ..Default::default()
+            };
             parse_status(&proto::QueryProposalResponse { proposal }.encode_to_vec()).unwrap()
         };
         assert_eq!(of(2, ""), ProposalStatus::Open);
@@ -409,14 +418,21 @@ mod tests {
         let mut plan = plan("cosmos-sdk", 3, 1);
         let all_yes = ["validator-0", "validator-1", "validator-2"].map(|node| (operator(node), 1));
         assert_eq!(list_votes(&plan, "v2"), all_yes);
-        let votes = [("validator-0", Vote::None), ("validator-2", Vote::Veto), ("full-0", Vote::No)];
+        let votes = [
+            ("validator-0", Vote::None),
+            ("validator-2", Vote::Veto),
+            ("full-0", Vote::No),
+        ];
         let propose = trialnet_model::plan::governance::Propose {
             id: "p".to_owned(),
             votes: votes.map(|(node, vote)| (node.to_owned(), vote)).into(),
             ..Default::default()
         };
         plan.steps = vec![Step::new(0, trialnet_model::Action::Propose(propose))];
-        assert_eq!(list_votes(&plan, "p"), [(operator("validator-1"), 1), (operator("validator-2"), 4)]);
+        assert_eq!(
+            list_votes(&plan, "p"),
+            [(operator("validator-1"), 1), (operator("validator-2"), 4)]
+        );
     }
 
     #[test]

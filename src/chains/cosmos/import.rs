@@ -77,7 +77,10 @@ fn list_own_addresses(network: &Network) -> Vec<Finder<'static>> {
         match source {
             AccountSource::Address(text) => addresses.extend(parse_address(text).map(|(_, bytes)| bytes)),
             AccountSource::Mnemonic(words) => {
-                for key in coin_types.iter().filter_map(|coin_type| mnemonic::derive_key(words, *coin_type)) {
+                for key in coin_types
+                    .iter()
+                    .filter_map(|coin_type| mnemonic::derive_key(words, *coin_type))
+                {
                     addresses.extend([address_bytes(&key, false), address_bytes(&key, true)]);
                 }
             }

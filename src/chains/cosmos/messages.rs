@@ -73,9 +73,9 @@ impl Messages for CosmosSdk {
     }
 
     fn sign<'a>(&'a self, plan: &'a Plan, from: &'a str, printed: &'a str, rpc: &'a Rpc) -> RpcFuture<'a, Vec<u8>> {
-        Box::pin(async move {
-            sign_with_estimate(plan, &signer_name(plan, from), &parse_printed_body(printed)?, rpc).await
-        })
+        Box::pin(
+            async move { sign_with_estimate(plan, &signer_name(plan, from), &parse_printed_body(printed)?, rpc).await },
+        )
     }
 }
 
@@ -84,14 +84,24 @@ fn fill_signer(files: &[proto::AnnotatedFile], message: &mut Value, address: &st
     let type_url = message["@type"].as_str().unwrap_or_default();
     let (package, name) = type_url.trim_start_matches('/').rsplit_once('.').unwrap_or_default();
     let of_package = files.iter().filter(|file| file.package == package);
-    let Some(kind) = of_package.flat_map(|file| &file.messages).find(|kind| kind.name == name) else {
+    let Some(kind) = of_package
+        .flat_map(|file| &file.messages)
+        .find(|kind| kind.name == name)
+    else {
         return;
     };
     let Some(fields) = message.as_object_mut() else { return };
-    for field in kind.fields.iter().filter(|field| kind.options.signers.contains(&field.name)) {
+    for field in kind
+        .fields
+        .iter()
+        .filter(|field| kind.options.signers.contains(&field.name))
+    {
         // JSON may also name a field in camel case.
         let plain = field.name.replace('_', "");
-        if fields.keys().any(|key| key.replace('_', "").eq_ignore_ascii_case(&plain)) {
+        if fields
+            .keys()
+            .any(|key| key.replace('_', "").eq_ignore_ascii_case(&plain))
+        {
             continue;
         }
         let is_operator = field.options.has_type("ValidatorAddressString") || field.name.starts_with("validator_addr");
@@ -107,7 +117,13 @@ pub(super) fn parse_printed_body(printed: &str) -> Result<Vec<u8>, RpcError> {
 }
 
 /// Signs a transfer of the coins `amount` to the address `to`, from the account derived from `name`.
-pub(super) async fn sign_payment(plan: &Plan, name: &str, to: &str, amount: &str, rpc: &Rpc) -> Result<Vec<u8>, RpcError> {
+pub(super) async fn sign_payment(
+    plan: &Plan,
+    name: &str,
+    to: &str,
+    amount: &str,
+    rpc: &Rpc,
+) -> Result<Vec<u8>, RpcError> {
     let to = match parse_address(to) {
         Some((None, bytes)) => encode_address(&bytes, &notation(plan).prefix),
         Some(_) => to.to_owned(),
@@ -147,7 +163,12 @@ pub(super) async fn sign_with_estimate(plan: &Plan, name: &str, body: &[u8], rpc
 
     // Unlike a query of the account, a simulation also counts the transactions in the node's mempool.
     let small = tx::body(&tx::send(&signer, &signer, 1), "");
-    let probe = build_tx(if body.len() > MAX_PROBE { small } else { body.to_vec() }, 0, &signer, &data);
+    let probe = build_tx(
+        if body.len() > MAX_PROBE { small } else { body.to_vec() },
+        0,
+        &signer,
+        &data,
+    );
     let mut used = client.simulate(&probe.encode_to_vec()).await;
     let sequence = used.as_ref().err().and_then(expected_sequence);
     data.sequence = sequence.unwrap_or(0);
@@ -223,7 +244,10 @@ mod tests {
         assert_eq!(info.fee.amount[0].amount, "100000");
 
         let info = auth_info(json!({ "code": 5, "log": "insufficient funds" })).await;
-        assert_eq!((info.signer_infos[0].sequence, info.fee.gas_limit), (7, FALLBACK_GAS + 4 * FALLBACK_GAS_PER_BYTE));
+        assert_eq!(
+            (info.signer_infos[0].sequence, info.fee.gas_limit),
+            (7, FALLBACK_GAS + 4 * FALLBACK_GAS_PER_BYTE)
+        );
     }
 
     #[test]
@@ -247,7 +271,10 @@ mod tests {
             message
         };
         assert_eq!(fill(json!({ "@type": "/x.v1.MsgSend" }))["from_address"], "me");
-        assert_eq!(fill(json!({ "@type": "/x.v1.MsgUnjail" }))["validator_addr"], "my validator");
+        assert_eq!(
+            fill(json!({ "@type": "/x.v1.MsgUnjail" }))["validator_addr"],
+            "my validator"
+        );
         for complete in [
             json!({ "@type": "/x.v1.MsgSend", "from_address": "other" }),
             json!({ "@type": "/x.v1.MsgSend", "fromAddress": "other" }),

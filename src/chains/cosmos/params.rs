@@ -72,7 +72,12 @@ fn build_update(schema: &Schema, mut params: Params, changed: &Value, authority:
         // The consensus module has each table as a field of the message.
         Value::Object(mut tables) => {
             tables.retain(|name, _| message.get_field_by_name(name).is_some() && name != "authority");
-            if let Some((name, _)) = changed.as_object().into_iter().flatten().find(|(name, _)| !tables.contains_key(*name)) {
+            if let Some((name, _)) = changed
+                .as_object()
+                .into_iter()
+                .flatten()
+                .find(|(name, _)| !tables.contains_key(*name))
+            {
                 return Err(format!("`MsgUpdateParams` cannot change `{name}`"));
             }
             tables.into()
@@ -142,7 +147,9 @@ async fn read_params(schema: &Schema, method: &MethodDescriptor, rpc: &Rpc) -> R
     };
     let mut kind = method.output();
     let message = DynamicMessage::decode(kind.clone(), &response[..]).map_err(RpcError::invalid_response)?;
-    let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
+    let options = SerializeOptions::new()
+        .use_proto_field_name(true)
+        .skip_default_fields(false);
     // A value of a type that the node does not describe can still be compared.
     let values = message.serialize_with_options(serde_json::value::Serializer, &options);
     let mut values = values.unwrap_or_else(|_| json!({ PARAMS: hex::encode(&response) }));

@@ -148,6 +148,8 @@ fn senders_are_funded_in_the_genesis() {
             id: "one".into(),
             body: TxBody::Raw("a=b".into()),
             node: "validator-0".into(),
+            fails: None,
+            from: None,
         }),
         Action::Load(Load {
             checked: false,
@@ -241,6 +243,8 @@ async fn supply_is_genesis_allocation_minus_burned_fees() {
         id: "a".into(),
         body: TxBody::Raw("a=b".into()),
         node: "validator-0".into(),
+        fails: None,
+        from: None,
     };
     set_tx_steps(&mut plan, &[tx]);
     let mut holdings: BTreeMap<String, u128> = funded(&plan).into_iter().map(|account| (account, BALANCE)).collect();

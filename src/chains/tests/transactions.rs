@@ -14,6 +14,8 @@ fn power(id: &str, power: u64) -> Tx {
             power,
         },
         node: "validator-0".into(),
+        fails: None,
+        from: None,
     }
 }
 

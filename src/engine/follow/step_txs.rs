@@ -167,7 +167,10 @@ async fn record_result(network: &Network, id: &str, hash: &str, rpc: &Rpc, mut t
             result
         }
     };
-    if let Some(error) = result["error"].as_str().filter(|error| tx.log.is_empty() && !error.starts_with("code ")) {
+    if let Some(error) = result["error"]
+        .as_str()
+        .filter(|error| tx.log.is_empty() && !error.starts_with("code "))
+    {
         tx.log = trialnet_model::abbreviate(error);
     }
     tx

@@ -119,7 +119,11 @@ pub(super) struct Ballot<'a> {
 impl<'a> Ballot<'a> {
     pub(super) fn new(network: &'a Network, step: &'a str, nodes: &'a [&'a NodeName]) -> Result<Self, ProposalError> {
         Ok(Self {
-            governance: network.chain.capabilities().governance.ok_or(ProposalError::Unsupported)?,
+            governance: network
+                .chain
+                .capabilities()
+                .governance
+                .ok_or(ProposalError::Unsupported)?,
             network,
             step,
             nodes,
@@ -166,7 +170,12 @@ impl<'a> Ballot<'a> {
         let rest = deadline.and_then(|deadline| deadline.duration_since(SystemTime::now()).ok());
         let rest = Ms::from(rest.unwrap_or_default());
         let decision = poll_until(rest, decided).await;
-        decision.map_err(|TimedOut { last, .. }| Box::new(TimedOut { last, timeout: within + rest }))?
+        decision.map_err(|TimedOut { last, .. }| {
+            Box::new(TimedOut {
+                last,
+                timeout: within + rest,
+            })
+        })?
     }
 }
 

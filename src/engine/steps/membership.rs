@@ -22,7 +22,9 @@ use trialnet_tasks::join_all;
 use super::failure::StepFailure;
 use super::revisions::Revisions;
 use crate::network::Network;
-use crate::tx_results::{correct_sequence, SendError, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees};
+use crate::tx_results::{
+    SendError, correct_sequence, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees,
+};
 
 /// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
 /// the request, and one that restarted has forgotten it.
@@ -290,7 +292,9 @@ impl ValidatorSet {
         let bytes = power_tx(network.chain, &plan, &self.keys(), &membership.id, change, &version);
         let bytes = bytes.map_err(|error| SendError::Build(error.into()))?;
         match rpc.send_tx(&bytes).await {
-            Err(error) if let Some(corrected) = correct_sequence(network, &bytes, &error) => rpc.send_tx(&corrected).await,
+            Err(error) if let Some(corrected) = correct_sequence(network, &bytes, &error) => {
+                rpc.send_tx(&corrected).await
+            }
             sent => sent,
         }
         .map_err(SendError::Rpc)

@@ -44,7 +44,9 @@ impl MessageEncoder {
         let list = parse_messages(rendered.context(InfraCode::Render, failed)?);
         let mut list = list.map_err(|reason| InfraError::new(InfraCode::InvalidTx, reason))?;
         let filled = encoder.fill_signers(&network.plan, from, &mut list, &network.rpc[node]);
-        filled.await.context(InfraCode::Rpc, "cannot read the types of the chain's messages")?;
+        filled
+            .await
+            .context(InfraCode::Rpc, "cannot read the types of the chain's messages")?;
 
         let program = self.program_of(network, index).context(InfraCode::Render, failed)?;
         let addresses = network.addresses();

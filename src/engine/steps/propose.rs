@@ -31,11 +31,15 @@ pub(super) async fn propose(
     let expected = || describe_expected(proposal);
     let mut printed = None;
     if let Some(template) = &proposal.message {
-        let encoded = encoder.encode(network, &proposal.id, &proposal.node, None, template).await;
+        let encoded = encoder
+            .encode(network, &proposal.id, &proposal.node, None, template)
+            .await;
         printed = Some(encoded.map_err(|error| StepFailure::infra(error.code(), expected(), error))?);
     }
     let params = (proposal.params.as_ref()).map(|params| environment.variables(network).render_json(params));
-    let params = params.transpose().map_err(|error| StepFailure::infra(InfraCode::Render, expected(), error))?;
+    let params = params
+        .transpose()
+        .map_err(|error| StepFailure::infra(InfraCode::Render, expected(), error))?;
     let content = ProposalContent {
         printed: printed.as_deref(),
         params: params.as_ref(),
@@ -56,7 +60,11 @@ pub(super) async fn propose(
         None if reason.is_empty() => return Ok(()),
         Some(text) if reason.contains(text) => return Ok(()),
         _ if id.is_none() && is_malformed(network, &reason) => {
-            return Err(StepFailure::infra(InfraCode::InvalidTx, expected(), with_advice(network, &reason)));
+            return Err(StepFailure::infra(
+                InfraCode::InvalidTx,
+                expected(),
+                with_advice(network, &reason),
+            ));
         }
         _ if reason.is_empty() => "the proposal passed".to_owned(),
         _ if id.is_none() => format!("the chain refused the submission: {reason}"),
@@ -75,10 +83,16 @@ async fn decide(
     let nodes = [&proposal.node];
     let ballot = Ballot::new(network, &proposal.id, &nodes)?;
     let governance = ballot.governance;
-    let send = |rpc| async move { governance.propose_content(&network.plan, &proposal.id, content, &rpc).await };
+    let send = |rpc| async move {
+        governance
+            .propose_content(&network.plan, &proposal.id, content, &rpc)
+            .await
+    };
     let id = *id.insert(ballot.submit(send).await?);
     ballot.vote(id).await?;
-    ballot.wait_for_decision(id, proposal.voting + network.plan.timeouts.start).await?;
+    ballot
+        .wait_for_decision(id, proposal.voting + network.plan.timeouts.start)
+        .await?;
 
     // The next step may read the effect from every node at once.
     let wait_for_node = |rpc: Rpc| async move {

@@ -42,7 +42,11 @@ pub(super) fn check_rejection(network: &Network, step: usize, tx: &Tx, result: V
     let observed = match result["error"].as_str() {
         Some(error) if error.contains(tx.fails.as_deref().unwrap_or_default()) => return Ok(()),
         Some(error) if is_malformed(network, error) => {
-            return Err(StepFailure::infra(InfraCode::InvalidTx, expected, with_advice(network, error)));
+            return Err(StepFailure::infra(
+                InfraCode::InvalidTx,
+                expected,
+                with_advice(network, error),
+            ));
         }
         Some(error) => format!("it failed with another error: {error:.400}"),
         None => format!("it succeeded at height {}", result["height"]),
@@ -51,5 +55,8 @@ pub(super) fn check_rejection(network: &Network, step: usize, tx: &Tx, result: V
 }
 
 fn describe_expected(tx: &Tx) -> String {
-    format!("the transaction fails with \"{}\"", tx.fails.as_deref().unwrap_or_default())
+    format!(
+        "the transaction fails with \"{}\"",
+        tx.fails.as_deref().unwrap_or_default()
+    )
 }

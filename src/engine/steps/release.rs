@@ -1,5 +1,6 @@
 //! Writes the release note of an upgrade: its binaries, its downtime, and the settings that it has changed.
 
+use tokio::time::Instant;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
@@ -7,7 +8,6 @@ use trialnet_model::plan::upgrade::Upgrade;
 use trialnet_model::record::Record;
 use trialnet_model::record::release::{ModuleSettings, ReleaseNote, ReleasedBinary, SettingChange};
 use trialnet_model::{Ms, NodeName};
-use tokio::time::Instant;
 
 use super::failure::StepFailure;
 use crate::network::Network;
@@ -76,7 +76,8 @@ async fn read_facts(network: &Network, node: &NodeName, version: &str) -> NodeFa
         let settings = poll_until(READ_TIMEOUT, || governance.module_settings(rpc)).await;
         Some(settings.map_err(|timed_out| format!("{node} at version {version}: {}", timed_out.last)))
     };
-    let (settings, checksums, reported) = tokio::join!(read_settings, network.ops.nodes.executables(node), rpc.read_version());
+    let (settings, checksums, reported) =
+        tokio::join!(read_settings, network.ops.nodes.executables(node), rpc.read_version());
     let binary = ReleasedBinary {
         version: version.to_owned(),
         reported: reported.unwrap_or_default(),
@@ -115,7 +116,11 @@ fn check_changes(upgrade: &Upgrade, note: &ReleaseNote) -> Result<(), StepFailur
     };
     let mut others = Vec::new();
     match changes {
-        Ok(changes) => others.extend(changes.iter().filter(|change| !allowed.iter().any(|name| change.is_covered_by(name)))),
+        Ok(changes) => others.extend(
+            changes
+                .iter()
+                .filter(|change| !allowed.iter().any(|name| change.is_covered_by(name))),
+        ),
         Err(reason) => {
             let observed = format!("cannot read the settings of {reason}");
             return Err(StepFailure::infra(InfraCode::Rpc, expected, observed));
@@ -124,6 +129,13 @@ fn check_changes(upgrade: &Upgrade, note: &ReleaseNote) -> Result<(), StepFailur
     if others.is_empty() {
         return Ok(());
     }
-    let listed: Vec<String> = others.iter().map(|change| format!("{:.200}", change.to_string())).collect();
-    Err(StepFailure::unmet(FindingCode::UpgradeChanges, expected, listed.join("; ")))
+    let listed: Vec<String> = others
+        .iter()
+        .map(|change| format!("{:.200}", change.to_string()))
+        .collect();
+    Err(StepFailure::unmet(
+        FindingCode::UpgradeChanges,
+        expected,
+        listed.join("; "),
+    ))
 }

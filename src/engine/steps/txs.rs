@@ -24,7 +24,8 @@ use crate::network::{Network, RPC_TIMEOUT};
 use crate::probe::poll_until;
 use crate::results::reads_result;
 use crate::tx_results::{
-    POLL_INTERVAL, SendError, correct_sequence, is_malformed, send_and_detect_hang, send_when_synced, with_advice, with_current_fees,
+    POLL_INTERVAL, SendError, correct_sequence, is_malformed, send_and_detect_hang, send_when_synced, with_advice,
+    with_current_fees,
 };
 
 /// Encodes, signs and sends the transactions of `tx` steps.
@@ -36,7 +37,12 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
-    pub(super) fn new(environment: Arc<Environment>, messages: Arc<MessageEncoder>, revisions: Arc<Revisions>, validators: Arc<ValidatorSet>) -> Self {
+    pub(super) fn new(
+        environment: Arc<Environment>,
+        messages: Arc<MessageEncoder>,
+        revisions: Arc<Revisions>,
+        validators: Arc<ValidatorSet>,
+    ) -> Self {
         Self {
             environment,
             messages,
@@ -137,7 +143,10 @@ impl Transactions {
     /// Has the binary of the receiving node encode the messages of a `tx` step, and returns the signed transaction.
     async fn sign_messages(&self, network: &Network, tx: &Tx, messages: &Messages) -> Result<Vec<u8>, InfraError> {
         let from = Some(messages.from.as_str());
-        let printed = self.messages.encode(network, &tx.id, &tx.node, from, &messages.template).await?;
+        let printed = self
+            .messages
+            .encode(network, &tx.id, &tx.node, from, &messages.template)
+            .await?;
         let encoder = network.chain.capabilities().messages;
         let encoder = encoder.ok_or_else(|| unsupported("encode messages"))?;
         let signed = encoder.sign(&network.plan, &messages.from, &printed, &network.rpc[&tx.node]);
@@ -154,14 +163,21 @@ impl Transactions {
             }
             TxBody::Call(Call { contract, input }) => {
                 let result = network.results.get(contract).unwrap_or_default();
-                let missing = || InfraError::new(InfraCode::InvalidTx, format!("`{contract}` has deployed no contract"));
+                let missing =
+                    || InfraError::new(InfraCode::InvalidTx, format!("`{contract}` has deployed no contract"));
                 address = result["contract"].as_str().ok_or_else(missing)?.to_owned();
-                TxRequest::Contract { to: Some(&address), data: input }
+                TxRequest::Contract {
+                    to: Some(&address),
+                    data: input,
+                }
             }
             TxBody::Code(code) => TxRequest::Contract { to: None, data: code },
             _ => return Err(unsupported("sign this transaction")),
         };
-        let signer = tx.from.as_ref().map_or_else(|| tx.id.clone(), |from| signer_name(&network.plan, from));
+        let signer = tx
+            .from
+            .as_ref()
+            .map_or_else(|| tx.id.clone(), |from| signer_name(&network.plan, from));
         let transactions = network.chain.capabilities().transactions;
         let transactions = transactions.ok_or_else(|| unsupported("sign this transaction"))?;
         let signed = transactions.sign_request(&network.plan, &signer, request, rpc);

@@ -211,6 +211,8 @@ fn a_validator_change_halts_the_chain_until_a_start_step() {
             id: "tx".to_owned(),
             node: "validator-0".to_owned(),
             body,
+            fails: None,
+            from: None,
         })
     };
     let validator = "validator-4".to_owned();

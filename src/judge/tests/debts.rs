@@ -23,6 +23,8 @@ fn tx_plan() -> Plan {
         id: "t".to_owned(),
         body: TxBody::Raw("a=1".to_owned()),
         node: names(&[0]).concat(),
+        fails: None,
+        from: None,
     };
     plan.step(Some("t"), Action::Tx(tx));
     plan

@@ -78,6 +78,8 @@ fn a_missing_channel_is_acceptable_only_if_no_transfer_used_it() {
             denom: "coin".to_owned(),
             timeout: Ms::secs(60),
         }),
+        fails: None,
+        from: None,
     };
     with_transfer.step(Some("transfer"), Action::Tx(transfer));
     for (plan, state) in [

@@ -341,6 +341,8 @@ fn a_failed_tx_to_an_unreachable_node_is_not_a_separate_finding() {
                 id: "tx".to_owned(),
                 node: "validator-1".to_owned(),
                 body: TxBody::Raw("key=1".to_owned()),
+                fails: None,
+                from: None,
             }),
         );
         let mut sim = Sim::up(&plan);

@@ -41,6 +41,7 @@ fn upgrade(batches: &[&[usize]]) -> Upgrade {
         on_failure: OnFailure::Rollback,
         expect_version: "2".to_owned(),
         max_unavailable: None,
+        changes: None,
     }
 }
 

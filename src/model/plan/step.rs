@@ -66,7 +66,8 @@ impl Step {
     /// Returns whether `id` is that of a step without an `id`, such as `step-3`. Templates cannot read its result.
     #[must_use]
     pub fn is_default_id(id: &str) -> bool {
-        id.strip_prefix("step-").is_some_and(|number| number.parse::<usize>().is_ok())
+        id.strip_prefix("step-")
+            .is_some_and(|number| number.parse::<usize>().is_ok())
     }
 
     /// Whether later steps may run although this step's action or expectation has failed.

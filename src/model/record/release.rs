@@ -98,7 +98,11 @@ mod tests {
         let changes = SettingChange::list(&old, &new);
         assert_eq!(
             Vec::from_iter(changes.iter().map(ToString::to_string)),
-            ["modules.bank 4 → 5", "modules.crisis removed", "modules.epochs added as 1"]
+            [
+                "modules.bank 4 → 5",
+                "modules.crisis removed",
+                "modules.epochs added as 1"
+            ]
         );
         assert!(changes[0].is_covered_by("modules") && changes[0].is_covered_by("modules.bank"));
         assert!(!changes[0].is_covered_by("modules.ban") && !changes[0].is_covered_by("params"));

@@ -140,7 +140,11 @@ pub(super) fn format_migrations(UpgradeReport { id, nodes, .. }: &UpgradeReport)
 
 /// Formats the downtime of a release: `v2: 4.1s at height 27`.
 pub(super) fn format_downtime(id: &str, note: &ReleaseNote) -> String {
-    format!("{id}: {}{}", format_seconds(note.downtime), prefixed(" at height ", note.height))
+    format!(
+        "{id}: {}{}",
+        format_seconds(note.downtime),
+        prefixed(" at height ", note.height)
+    )
 }
 
 /// Formats what a release has changed: `v2: modules.bank 4 → 5`. Lists only the first changes unless `is_full`.
@@ -149,7 +153,9 @@ pub(super) fn format_changes(id: &str, note: &ReleaseNote, is_full: bool) -> Opt
         Err(reason) => format!("unknown ({reason})"),
         Ok(changes) if changes.is_empty() => "no module version and no parameter".to_owned(),
         Ok(changes) => {
-            let all = changes.iter().map(|change| ellipsize(&change.to_string(), 70).to_string());
+            let all = changes
+                .iter()
+                .map(|change| ellipsize(&change.to_string(), 70).to_string());
             trialnet_model::list(&all.collect_vec(), if is_full { usize::MAX } else { 3 })
         }
     };
@@ -217,6 +223,7 @@ mod tests {
             step: 0,
             to: "2".to_owned(),
             nodes: vec![node("a", None)],
+            release: None,
         };
         assert_eq!(format_migrations(&upgrade), None);
         upgrade.nodes.extend([node("b", Some(1200)), node("c", Some(4500))]);

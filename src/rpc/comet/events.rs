@@ -92,9 +92,7 @@ mod tests {
     use super::*;
 
     fn details(code: u64, encode: fn(&str) -> String) -> TxDetails {
-        let event = |kind: &str, key, value| {
-            json!({ "type": kind, "attributes": [{ "key": encode(key), "value": encode(value) }] })
-        };
+        let event = |kind: &str, key, value| json!({ "type": kind, "attributes": [{ "key": encode(key), "value": encode(value) }] });
         let events = [
             event("transfer", "amount", "1fee"),
             event("tx", "acc_seq", "a/0"),

@@ -237,6 +237,8 @@ impl PlanBuilder {
             id: "tx".into(),
             body: TxBody::Power { validator, power },
             node: "node-0".into(),
+            fails: None,
+            from: None,
         }))
     }
 

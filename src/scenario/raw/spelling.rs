@@ -95,11 +95,7 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "nodes",
         "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` is in `of`",
     ),
-    (
-        "`expect.tx`",
-        "fails",
-        EXPECT_REJECTION,
-    ),
+    ("`expect.tx`", "fails", EXPECT_REJECTION),
     ("`expect.tx`", "code", EXPECT_REJECTION),
     ("`expect.tx`", "error", EXPECT_REJECTION),
     (

@@ -9,9 +9,9 @@ pub(crate) mod generated;
 pub(crate) mod keys;
 mod latency;
 mod membership;
+mod messages;
 mod mining;
 pub(crate) mod network_choice;
-mod messages;
 mod objects;
 mod propose;
 pub(crate) mod references;
@@ -177,9 +177,12 @@ fn validate_step(
     }
     let during = (step.during.as_ref()).and_then(|id| validate_during(ctx, timeline, id, &action, out));
     let id = match &action {
-        Action::Fault(_) | Action::Load(_) | Action::Tx(_) | Action::Propose(_) | Action::Upgrade(_) | Action::Membership(_) => {
-            Some(ctx.id.clone())
-        }
+        Action::Fault(_)
+        | Action::Load(_)
+        | Action::Tx(_)
+        | Action::Propose(_)
+        | Action::Upgrade(_)
+        | Action::Membership(_) => Some(ctx.id.clone()),
         _ => step.id.value(),
     };
     Some(Step {

@@ -62,7 +62,9 @@ pub(super) fn add_load_for_mixed_versions(builder: &mut Builder<'_>, features: &
     let plan = &builder.plan;
     let nodes = &plan.network.nodes;
     let starts_mixed = nodes.iter().any(|node| node.version != nodes[0].version);
-    let becomes_mixed = plan.upgrades().any(|(_, upgrade)| upgrade.to != plan.network.version && upgrade.max_batch_size() < nodes.len());
+    let becomes_mixed = plan
+        .upgrades()
+        .any(|(_, upgrade)| upgrade.to != plan.network.version && upgrade.max_batch_size() < nodes.len());
     if (starts_mixed || becomes_mixed) && features.has(GENERATED_LOAD) && plan.generated_loads().next().is_none() {
         try_set(builder, GENERATED_LOAD, "load", json!({ "generate": true }));
     }

@@ -183,7 +183,10 @@ fn a_rolling_upgrade_always_has_a_generated_load() {
     for candidate in (0..30).map(|seed| generator.generate(seed)) {
         let scenario = generator.base().load(&candidate, None).unwrap();
         let plan = scenario.plan.first();
-        if plan.upgrades().any(|(_, upgrade)| upgrade.halt.is_none() && upgrade.to != plan.network.version) {
+        if plan
+            .upgrades()
+            .any(|(_, upgrade)| upgrade.halt.is_none() && upgrade.to != plan.network.version)
+        {
             rolling += 1;
             assert!(plan.generated_loads().next().is_some(), "{}", scenario.text);
         }

@@ -44,6 +44,8 @@ fn tx() -> Tx {
         id: "transfer".into(),
         body: TxBody::Raw("hello=world".into()),
         node: "validator-0".into(),
+        fails: None,
+        from: None,
     }
 }
 

@@ -179,6 +179,8 @@ fn commit_tx() -> Vec<(&'static str, Action)> {
         id: "t".to_owned(),
         body: TxBody::Raw("a=1".to_owned()),
         node: "validator-0".to_owned(),
+        fails: None,
+        from: None,
     };
     let committed = expect(Condition::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(5)));
     vec![("t", Action::Tx(tx)), ("", committed)]

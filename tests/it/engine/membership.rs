@@ -106,6 +106,8 @@ fn send(body: TxBody) -> Action {
         id: "sent".to_owned(),
         body,
         node: "validator-0".to_owned(),
+        fails: None,
+        from: None,
     })
 }
 

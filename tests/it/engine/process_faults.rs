@@ -252,6 +252,8 @@ async fn a_paused_node_does_not_delay_the_commits_of_the_others() {
         id: "tx".to_owned(),
         node: "validator-0".to_owned(),
         body: TxBody::Raw("key=1".to_owned()),
+        fails: None,
+        from: None,
     };
     let pause = fault(
         "pause",

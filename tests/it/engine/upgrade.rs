@@ -43,6 +43,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         supervised: false,
         expect_version: NEW.to_owned(),
         max_unavailable: None,
+        changes: None,
     })
 }
 
@@ -544,6 +545,8 @@ async fn a_transaction_is_queried_again_on_an_upgraded_node() {
         id: "t".to_owned(),
         body: trialnet_model::TxBody::Raw("a=b".to_owned()),
         node: "validator-0".to_owned(),
+        fails: None,
+        from: None,
     };
     let committed = || expect(Condition::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(10)));
     let roll = upgrade(&[&[1]], OnFailure::Stop);

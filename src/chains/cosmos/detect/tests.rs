@@ -32,6 +32,7 @@ fn job(feemarket: bool) -> JobOutput {
         stdout: Vec::new(),
         stderr: br#"{"name":"t","address":"wasm10d07y265gmmuvt4z0w9aw880jnsr700js7zslc"}"#.into(),
         files: (files.map(|(name, text)| (format!("genesis/config/{name}"), text.into_bytes()))).into(),
+        log: String::new(),
     }
 }
 
@@ -48,6 +49,7 @@ fn detects_the_keys_that_the_scenario_omits() {
     let expected = json!({
         "bech32_prefix": "wasm", "denom": "uwasm", "gov_version": "v1", "gas_price": "0uwasm", "fee_market": false,
         "operator_prefix": "wasmvaloper", "consensus_prefix": "wasmvalcons", "commission_rate": "0.100000000000000000",
+        "account_key_type": "/cosmos.crypto.secp256k1.PubKey", "coin_type": 118, "power_reduction": "1000000",
     });
     assert_eq!(json!(detected), expected);
 
@@ -193,4 +195,39 @@ fn rejects_a_consensus_parameter_of_another_version() {
     set("consensus_params.abci").unwrap();
     let error = set("consensus.params.feature").unwrap_err().to_string();
     assert!(error.contains("no effect"), "{error}");
+}
+
+#[test]
+fn detects_ethereum_keys_and_the_base_fee() {
+    // The output of evmd 0.8.0.
+    let log = r#"$ simd keys add trialnet --dry-run
+{"name":"trialnet","pubkey":"{\"@type\":\"/cosmos.evm.crypto.v1.ethsecp256k1.PubKey\",\"key\":\"Atyj\"}"}
+$ simd keys add --help
+      --coin-type uint32           coin type number for HD derivation (default 60)
+"#;
+    let mut job = JobOutput {
+        log: log.to_owned(),
+        ..job(false)
+    };
+    let mut document = genesis::default_document(&job).unwrap();
+    document["app_state"]["evm"] = json!({ "params": { "evm_denom": "uwasm" } });
+    document["app_state"]["feemarket"] = json!({ "params": { "base_fee": "1000000000.000000000000000000" } });
+    job.files.insert("genesis/config/genesis.json".to_owned(), document.to_string().into());
+    let words = "test test test test test test test test test test test junk";
+    let mut plan = plan_with(&[]);
+    plan.network.overrides.account_sources.insert("a".to_owned(), AccountSource::Mnemonic(words.to_owned()));
+    plan.network.config = detect(&plan, &job).unwrap();
+    assert_eq!(plan.network.config[GAS_PRICE], "2000000000uwasm");
+    assert_eq!(power_reduction(&plan.network), 10_u128.pow(18));
+    let address = crate::cosmos::account(&plan, &trialnet_chain::accounts::key_name("a")).address();
+    assert_eq!(hex::encode(parse_address(&address).unwrap().1), "f39fd6e51aad88f6f4ce6ab8827279cfffb92266");
+}
+
+#[test]
+fn an_address_of_another_chain_is_refused() {
+    let mut plan = plan_with(&[]);
+    let address = AccountSource::Address(crate::cosmos::tx::encode_address(&[1; 20], "osmo"));
+    plan.network.overrides.account_sources.insert("a".to_owned(), address);
+    let error = detect(&plan, &job(false)).unwrap_err();
+    assert!(error.reason.contains("`accounts.a` has an address of `osmo`"), "{error}");
 }

@@ -19,10 +19,10 @@ use trialnet_rpc::{CometClient, Rpc, RpcError};
 use super::RETRY_DELAY;
 use super::actors::{Actor, Symbols};
 use super::facts::Fact;
-use crate::cosmos::schema::Schema;
 use super::search::{Attempt, Search, name_of, shorten_error};
 use crate::cosmos::accounts::denom;
 use crate::cosmos::fee::{GasPrices, with_market_price};
+use crate::cosmos::schema::Schema;
 use crate::cosmos::{expected_sequence, proto};
 
 /// The number of accounts. With few of them, a message often names the right one by chance.

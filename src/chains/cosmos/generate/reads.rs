@@ -28,10 +28,10 @@ use trialnet_tasks::try_join_all;
 use super::RETRY_DELAY;
 use super::actors::Actor;
 use super::facts::Fact;
-use crate::cosmos::schema::{self, Schema, path_of};
 use super::search::{Attempt, Search, name_of};
 use crate::cosmos::accounts::operator;
 use crate::cosmos::proto;
+use crate::cosmos::schema::{self, Schema, path_of};
 
 const GRPC_PORT: &str = "grpc";
 const SIMULATE: &str = "/cosmos.tx.v1beta1.Service/Simulate";

@@ -15,9 +15,9 @@ use trialnet_rpc::{CometClient, RpcError};
 use super::actors::{Actor, list_foreign_addresses, map_strings};
 use super::builder::{Builder, Sources};
 use super::facts::{Fact, Facts};
-use crate::cosmos::schema::{self, Schema, module_of};
 use crate::cosmos::accounts::denom;
 use crate::cosmos::expected_sequence;
+use crate::cosmos::schema::{self, Schema, module_of};
 
 /// How often a message is changed after an error.
 const MAX_REPAIRS: usize = 8;

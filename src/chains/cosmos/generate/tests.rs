@@ -14,8 +14,8 @@ use super::actors::{Actor, Symbols, list_foreign_addresses};
 use super::facts::Fact;
 use super::list_flags;
 use super::reads::list_lost_elements;
-use crate::cosmos::schema::{Schema, module_of};
 use super::search::{Search, shorten_error};
+use crate::cosmos::schema::{Schema, module_of};
 
 /// Returns the schema of a module that no chain has.
 fn schema() -> Schema {
@@ -103,6 +103,8 @@ fn the_accounts_of_other_steps_are_foreign() {
         id: id.to_owned(),
         body: TxBody::Raw(String::new()),
         node: "validator-0".to_owned(),
+        fails: None,
+        from: None,
     };
     set_tx_steps(&mut plan, &[tx("own"), tx("other")]);
     let (own, other) = (Actor::new(&plan, "own"), Actor::new(&plan, "other"));

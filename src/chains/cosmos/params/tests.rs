@@ -7,7 +7,10 @@ fn decimals_are_written_as_people_do() {
         ("0", "0"),
         ("10", "10000000000000000000"),
         ("-0.000000000000000001", "-1"),
-        ("1000000000000000000000000", "1000000000000000000000000000000000000000000"),
+        (
+            "1000000000000000000000000",
+            "1000000000000000000000000000000000000000000",
+        ),
     ] {
         assert_eq!(scale_decimal(plain, false).unwrap(), scaled);
         assert_eq!(unscale_decimal(scaled, false).unwrap(), plain);
@@ -21,7 +24,10 @@ fn decimals_are_written_as_people_do() {
 fn a_change_keeps_the_other_parameters_and_must_name_one() {
     let mut params = json!({ "block": { "max_bytes": "1", "max_gas": "2" }, "denoms": ["a", "b"] });
     merge(&mut params, &json!({ "block": { "max_gas": 7 }, "denoms": ["c"] })).unwrap();
-    assert_eq!(params, json!({ "block": { "max_bytes": "1", "max_gas": 7 }, "denoms": ["c"] }));
+    assert_eq!(
+        params,
+        json!({ "block": { "max_bytes": "1", "max_gas": 7 }, "denoms": ["c"] })
+    );
     let error = merge(&mut params, &json!({ "block": { "max_gaz": 7 } })).unwrap_err();
     assert_eq!(error, "no parameter is named `max_gaz`; there are max_bytes, max_gas");
 }

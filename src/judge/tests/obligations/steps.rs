@@ -148,6 +148,8 @@ fn a_failed_transaction_fails_its_own_step_unless_an_expectation_will_report_it(
             id: id(),
             body: TxBody::Raw("a=b".to_owned()),
             node: names(&[0]).concat(),
+            fails: None,
+            from: None,
         };
         plan.step(Some("t"), Action::Tx(tx));
         if expects {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use trialnet_chain::{Chain, chain_id, count_spare_senders};
 use trialnet_chain::keys::mnemonic;
-use trialnet_model::plan::overrides::AccountSource;
+use trialnet_chain::{Chain, chain_id, count_spare_senders};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
+use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
 use trialnet_state::{MANIFEST, Manifest, visit_saved_files};
 
@@ -238,7 +238,9 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
     for (name, source) in &own.overrides.account_sources {
         // The message must not show the words.
         if old.overrides.account_sources.get(name) != Some(source) {
-            return Some(format!("the account `{name}` has another mnemonic or address in the saved state"));
+            return Some(format!(
+                "the account `{name}` has another mnemonic or address in the saved state"
+            ));
         }
     }
     for (name, source) in &old.overrides.account_sources {

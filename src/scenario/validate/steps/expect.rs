@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
-use trialnet_model::{Action, Bounds, Capability, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Step, TxBody, Window};
+use trialnet_model::{
+    Action, Bounds, Capability, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Step, TxBody, Window,
+};
 
 use self::finality::expect_finality;
 use self::readings::{check_regex, expect_rpc};

@@ -45,7 +45,13 @@ fn check_file(part: &Value, message: &At<Value>, out: &mut Reporter<'_>) -> Opti
             && out.source.resolve(name, &message.at).is_file()
         {
             let help = format!("write `file = \"./{name}\"`");
-            return out.reject(code::TX, &message.at, "the path of a file must start with `./`", "has a file", help);
+            return out.reject(
+                code::TX,
+                &message.at,
+                "the path of a file must start with `./`",
+                "has a file",
+                help,
+            );
         }
         return Some(());
     };
@@ -67,5 +73,11 @@ pub(super) fn require_key(ctx: &StepContext<'_>, from: &At<String>, out: &mut Re
         return Some(());
     };
     let message = format!("`{from}` is only an address, so it cannot sign");
-    out.reject(code::TX, &from.at, message, "has no key", "give the account a `mnemonic` instead")
+    out.reject(
+        code::TX,
+        &from.at,
+        message,
+        "has no key",
+        "give the account a `mnemonic` instead",
+    )
 }

@@ -59,14 +59,24 @@ fn validate_params(ctx: &StepContext<'_>, params: &At<Value>, out: &mut Reporter
     let has_entries = |value: &Value| value.as_object().is_some_and(|table| !table.is_empty());
     if !has_entries(params) || !params.as_object()?.values().all(has_entries) {
         let message = "`params` must name a module, and the parameters of it to change";
-        return out.reject(code::WRONG_TYPE, &params.at, message, "not `MODULE.NAME = VALUE`", EXAMPLE);
+        return out.reject(
+            code::WRONG_TYPE,
+            &params.at,
+            message,
+            "not `MODULE.NAME = VALUE`",
+            EXAMPLE,
+        );
     }
     check_template(&params.at, ctx.step_variables(None)?.render_json(params), out)?;
     Some(params.value.clone())
 }
 
 /// Returns the vote of each node that `votes` names. A node's own entry overrides that of its group.
-fn validate_votes(ctx: &StepContext<'_>, votes: &Named<Vote>, out: &mut Reporter<'_>) -> Option<BTreeMap<NodeName, Vote>> {
+fn validate_votes(
+    ctx: &StepContext<'_>,
+    votes: &Named<Vote>,
+    out: &mut Reporter<'_>,
+) -> Option<BTreeMap<NodeName, Vote>> {
     let nodes = &ctx.plan.network.nodes;
     let mut cast = BTreeMap::new();
     for (name, vote) in &votes.0 {

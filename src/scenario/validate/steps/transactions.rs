@@ -403,7 +403,11 @@ fn check_signer(ctx: &StepContext<'_>, tx: &raw::Tx, out: &mut Reporter<'_>) -> 
         return out.reject(code::TX, &from.key, message, "no effect", "remove `from`");
     }
     if account_names(ctx).all(|name| name != from.value) {
-        let balance = if ctx.net.chain?.capabilities().messages.is_some() { "1000000stake" } else { "10ether" };
+        let balance = if ctx.net.chain?.capabilities().messages.is_some() {
+            "1000000stake"
+        } else {
+            "10ether"
+        };
         let help = format!("declare `accounts.{from} = \"{balance}\"` in `[network]`, or name a node");
         let message = "`from` must name the account that signs";
         return out.reject(code::TX, &from.at, message, "no such account", help);
@@ -415,7 +419,13 @@ fn check_signer(ctx: &StepContext<'_>, tx: &raw::Tx, out: &mut Reporter<'_>) -> 
 pub(super) fn validate_fails(fails: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
     if fails.trim().is_empty() {
         let help = "give a part of the error, so that no other failure passes";
-        return out.reject(code::BOUNDS, &fails.at, "`fails` must not be empty", "matches any error", help);
+        return out.reject(
+            code::BOUNDS,
+            &fails.at,
+            "`fails` must not be empty",
+            "matches any error",
+            help,
+        );
     }
     Some(fails.value.clone())
 }

@@ -125,7 +125,11 @@ pub(super) fn validate_upgrade(
 }
 
 fn strategy_of(upgrade: &raw::Upgrade) -> Strategy {
-    let default = if upgrade.present.has("plan") { Strategy::AtHeight } else { Strategy::Rolling };
+    let default = if upgrade.present.has("plan") {
+        Strategy::AtHeight
+    } else {
+        Strategy::Rolling
+    };
     upgrade.strategy.value().unwrap_or(default)
 }
 
@@ -520,7 +524,10 @@ fn validate_proposal(
             let number = out.number_in_range(&height.with(height.number), "height", 2, u64::MAX / 2)?;
             (number, height.relative)
         }
-        None => ((voting + VOTE_MARGIN.0).0 / ctx.plan.network.block_time.0.max(1) + VOTE_MARGIN.1, true),
+        None => (
+            (voting + VOTE_MARGIN.0).0 / ctx.plan.network.block_time.0.max(1) + VOTE_MARGIN.1,
+            true,
+        ),
     };
     Some(Proposal {
         plan: plan.value.clone(),

@@ -58,7 +58,10 @@ fn validate_source(net: &CheckedNetwork, account: &raw::AccountTable, out: &mut 
         }
         (Some(words), None) => {
             if let Err(reason) = mnemonic::reveal(words).and_then(|words| mnemonic::check(&words)) {
-                let (message, help) = (format!("invalid mnemonic: {reason}"), "copy the words from the wallet again");
+                let (message, help) = (
+                    format!("invalid mnemonic: {reason}"),
+                    "copy the words from the wallet again",
+                );
                 return out.reject(code::GENESIS, &words.key, message, "not BIP-39", help);
             }
             Some(AccountSource::Mnemonic(words.value.clone()))
@@ -77,7 +80,12 @@ pub(crate) fn has_balances(net: &CheckedNetwork) -> bool {
 }
 
 /// Checks an `amount` of tokens. `noun` names it in the error.
-pub(crate) fn check_amount(net: &CheckedNetwork, noun: &str, amount: &At<String>, out: &mut Reporter<'_>) -> Option<()> {
+pub(crate) fn check_amount(
+    net: &CheckedNetwork,
+    noun: &str,
+    amount: &At<String>,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
     let help = match net.chain?.capabilities().accounts {
         _ if uses_variable(net, GENESIS_ALLOC) => parse_wei(amount).err(),
         Some(funding) => funding.check_balance(amount).err(),
