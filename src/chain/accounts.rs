@@ -11,7 +11,7 @@ use trialnet_template::Variables;
 
 use crate::adapter::Chain;
 use crate::error::ChainError;
-use crate::keys::secp256k1::Key;
+use crate::keys::secp256k1::{Key, parse_ethereum_address};
 use crate::keys::{Purpose, mnemonic};
 use crate::tx::funded_name;
 
@@ -40,16 +40,6 @@ pub fn parse_wei(amount: &str) -> Result<u128, &'static str> {
         }
     }
     Err(HELP)
-}
-
-/// Parses an Ethereum address, such as `0x70997970C51812dc3A010C7d01b50e0d17dc79C8`.
-///
-/// # Errors
-/// A description of the valid addresses, if `text` is not one.
-pub fn parse_ethereum_address(text: &str) -> Result<[u8; 20], &'static str> {
-    let bytes = text.strip_prefix("0x").and_then(|digits| hex::decode(digits).ok());
-    let address = bytes.and_then(|bytes| bytes.try_into().ok());
-    address.ok_or("write `0x` and 40 hex digits")
 }
 
 /// Returns the name from which the key of the scenario's account `name` is derived.

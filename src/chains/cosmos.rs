@@ -132,7 +132,9 @@ impl Chain for CosmosSdk {
     fn definition(&self, network: &Network) -> Definition {
         let mut definition = network.stored_definition().cloned().unwrap_or_default();
         cometbft::add_optional_ports(&mut definition, network);
-        evm::add_ports(&mut definition, network);
+        if INFO.evm_key.is_some_and(|key| network.ever_configures(key)) {
+            evm::add_ports(&mut definition);
+        }
         definition
     }
 

@@ -94,6 +94,7 @@ mod tests {
 
     #[test]
     fn a_hundred_draws_have_both_ends_earlier_values_and_many_others() {
+        let mut repeats = 0;
         for seed in 0..200 {
             let (mut rng, mut earlier) = (SeededRng::new(seed, ""), VecDeque::new());
             let draws: Vec<_> = (0..100)
@@ -105,8 +106,11 @@ mod tests {
                 .filter(|number| (70_000..1_000_000).contains(*number))
                 .collect();
             let distinct: std::collections::BTreeSet<_> = inner.iter().collect();
-            assert!((25..inner.len()).contains(&distinct.len()), "seed {seed}");
+            assert!(distinct.len() >= 25, "seed {seed}");
+            repeats += inner.len() - distinct.len();
         }
+        // An eighth of the 20,000 draws repeat an earlier one, and 53 % of those are inner ones.
+        assert!((1200..1450).contains(&repeats), "{repeats}");
         let mut rng = SeededRng::new(0, "");
         let of_whole_range = (0..100).map(|_| draw_integer(&mut rng, i64::MIN..=i64::MAX, &mut VecDeque::new()));
         assert_eq!(of_whole_range.min(), Some(i64::MIN));

@@ -717,6 +717,8 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("liveness/fatal-error", "src/judge/tests/obligations.rs", "a_stall_is_timed_from_the_revert_and_says_why"),
     ("liveness/participation", "src/judge/tests/participation.rs", "a_validator_that_stops_signing_is_a_finding"),
     ("expect/failure", "src/judge/tests/declared_failures.rs", "a_step_that_does_not_fail_as_declared_fails"),
+    ("expect/proposal", "tests/it/application.rs", "each_expectation_about_a_cosmos_application_can_pass_and_fail"),
+    ("upgrade/changes", "tests/it/application.rs", "each_expectation_about_a_cosmos_application_can_pass_and_fail"),
     ("expect/series", "src/judge/tests/series.rs", "a_leak_fails_a_slope_on_its_node_alone"),
     ("safety/tx-result", "src/judge/tests/facts.rs", "a_node_that_changes_a_result_or_a_state_gets_one_finding"),
     ("safety/history-lost", "src/judge/tests/facts.rs", "a_hole_is_a_loss_once_it_lasts"),

@@ -210,7 +210,7 @@ pub trait Accounts: Send + Sync {
     /// # Errors
     /// A description of the valid addresses, if `address` is not one.
     fn check_address(&self, address: &str) -> Result<(), &'static str> {
-        crate::accounts::parse_ethereum_address(address).map(drop)
+        crate::keys::secp256k1::parse_ethereum_address(address).map(drop)
     }
 
     /// Returns the address of the account `name`.

@@ -10,18 +10,15 @@ use trialnet_rpc::{CometClient, EVM, Rpc, RpcError};
 
 use super::defaults::{APP_FILE, written_file};
 use super::query::{is_unknown_method, query};
-use super::{INFO, proto};
+use super::proto;
 use crate::cometbft::config::CONFIG_FILE;
 use crate::ethereum::Endpoint;
 
 /// The port of the EVM's WebSocket server, which starts together with that of [`EVM`].
 const WEBSOCKET: &str = "evm-ws";
 
-/// Adds the ports of the EVM, if the network turns it on.
-pub(super) fn add_ports(definition: &mut Definition, network: &Network) {
-    if !INFO.evm_key.is_some_and(|key| network.ever_configures(key)) {
-        return;
-    }
+/// Adds the ports of the EVM.
+pub(super) fn add_ports(definition: &mut Definition) {
     for (name, number) in [(EVM, 8545), (WEBSOCKET, 8546)] {
         let port = Port {
             number,

@@ -272,6 +272,7 @@ mod tests {
         "wait",
         "load",
         "tx",
+        "propose",
         "join",
         "expect",
         "id",

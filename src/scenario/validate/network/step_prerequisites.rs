@@ -137,7 +137,9 @@ pub(crate) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
     {
         add_version(net, version);
     }
-    if step.tx.as_ref().is_some_and(|tx| tx.code.is_some())
+    let request = step.expect.as_ref().and_then(|expect| expect.rpc.as_ref());
+    let reads_evm = request.is_some_and(|rpc| rpc.query.request.port.as_ref().is_some_and(|port| port.value == EVM));
+    if (reads_evm || step.tx.as_ref().is_some_and(|tx| tx.code.is_some()))
         && let Some(key) = net.chain.and_then(|chain| chain.info().evm_key)
     {
         net.plan.network.config.entry(key.to_owned()).or_insert(true.into());
