@@ -5,8 +5,8 @@ mod tx;
 use std::ops::RangeInclusive;
 
 use serde_json::{Value, json};
-use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_chain::accounts::{derive_key, ethereum_address, key_name, operator, parse_wei};
+use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_chain::keys::secp256k1::{Key, keccak};
 use trialnet_chain::network::network_id;
 use trialnet_chain::tx::{funded_name, sender, senders};

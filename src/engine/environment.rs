@@ -81,9 +81,9 @@ impl Environment {
         let mut env = BTreeMap::new();
         if on_host {
             env.clone_from(&self.host_env);
-            export_network(network, &mut env, "", &network.host_addresses(), rpc_node);
+            export_network(network, &mut env, "", (&network.host_addresses(), true), rpc_node);
         } else {
-            export_network(network, &mut env, "", &network.addresses(), rpc_node);
+            export_network(network, &mut env, "", (&network.addresses(), false), rpc_node);
         }
         for PublishedNetwork { name, network, .. } in self.coordinator.networks() {
             let addresses = external_addresses(&network, on_host);
@@ -91,7 +91,7 @@ impl Environment {
                 &network,
                 &mut env,
                 &format!("{name}-"),
-                &addresses,
+                (&addresses, on_host),
                 network.first_node(),
             );
         }
@@ -124,14 +124,20 @@ fn external_addresses(network: &Network, on_host: bool) -> Addresses {
     addresses
 }
 
-/// Adds a network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of `rpc_node`.
+/// Adds a network's environment variables to `env`, with `prefix` after `TRIALNET_`. `RPC` is that of `rpc_node`. On
+/// the host, a published port has its fixed address.
 fn export_network(
     network: &Network,
     env: &mut BTreeMap<String, String>,
     prefix: &str,
-    addresses: &Addresses,
+    (addresses, on_host): (&Addresses, bool),
     rpc_node: &str,
 ) {
+    let published = if on_host {
+        &network.plan.network.published[..]
+    } else {
+        &[]
+    };
     let mut set = |name: &str, value| {
         env.insert(
             format!("TRIALNET_{prefix}{name}").to_uppercase().replace('-', "_"),
@@ -155,7 +161,13 @@ fn export_network(
             .iter()
             .filter(|(port, _)| !peer_ports.contains(&port.as_str()))
         {
-            let url = format!("http://{}:{number}", node.host);
+            let fixed = published
+                .iter()
+                .find(|fixed| fixed.node == *name && fixed.port == *port);
+            let url = match fixed {
+                Some(fixed) => format!("http://{}", fixed.address),
+                None => format!("http://{}:{number}", node.host),
+            };
             if name == rpc_node {
                 set(port, url.clone());
             }

@@ -19,7 +19,7 @@ pub use self::threshold::{Threshold, ThresholdResult};
 use crate::layout::{PLAN, RunDirError};
 use crate::stored_run::StoredRun;
 use crate::text::keyword;
-use crate::{finding, html, suite};
+use crate::{finding, html};
 
 /// The note below the table.
 const LEGEND: &str = "Changes are relative to the first column. A repeated side shows its median and [its range]. \
@@ -83,7 +83,7 @@ impl Side {
     /// If a run directory cannot be read.
     pub fn read(dir: &Path) -> Result<Self, RunDirError> {
         let mut run_dirs = vec![dir.to_owned()];
-        if dir.join(suite::INDEX).is_file() {
+        if dir.join(crate::layout::SUITE_INDEX).is_file() {
             let entries = fs_err::read_dir(dir)?.flatten().map(|entry| entry.path());
             run_dirs = entries.filter(|path| path.join(PLAN).is_file()).sorted().collect();
         }

@@ -1,17 +1,32 @@
 //! The results of `trialnet explore`, grouped by signature, as text and as an HTML page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
 use indexmap::IndexMap;
+use itertools::Itertools as _;
 use serde_json::{Value, json};
-use trialnet_model::count;
+use trialnet_model::duration::format_seconds;
 use trialnet_model::plan::explore::{CandidateResult, Entry, Failure, Feature};
+use trialnet_model::{Ms, count};
 
 use crate::text::strip_controls;
 
 /// The page of an exploration directory.
 pub const PAGE: &str = "index.html";
+
+/// The most candidates that the page lists.
+const MAX_LISTED: usize = 1000;
+
+/// A candidate, as the page lists it.
+#[derive(Clone, Debug)]
+struct Listed {
+    seed: u64,
+    took: Ms,
+    features: String,
+    /// The ID of its signature; `None` if it has passed.
+    failure: Option<String>,
+}
 
 /// The runs that have one signature.
 #[derive(Clone, Debug)]
@@ -35,6 +50,8 @@ pub struct Results {
     /// The seeds of all candidates, including those with earlier inputs.
     seeds: BTreeSet<u64>,
     candidates: usize,
+    /// The last [`MAX_LISTED`] of them, the latest first.
+    latest: VecDeque<Listed>,
     /// How many candidates used a feature and had a verdict on the chain.
     judged: usize,
     /// The groups by signature ID, in the order in which they were found.
@@ -97,6 +114,7 @@ impl Results {
                 }
             }
             self.candidates = 0;
+            self.latest.clear();
             self.judged = 0;
             self.uses.clear();
             self.goals.clear();
@@ -127,6 +145,13 @@ impl Results {
 
     fn add_candidate(&mut self, result: &CandidateResult) {
         self.candidates += 1;
+        self.latest.truncate(MAX_LISTED - 1);
+        self.latest.push_front(Listed {
+            seed: result.seed,
+            took: result.took,
+            features: result.features.iter().join(", "),
+            failure: result.failure.as_ref().map(|failure| failure.id.clone()),
+        });
         for (goal, is_reached) in &result.goals {
             *self.goals.entry(goal.clone()).or_default() |= is_reached;
         }
@@ -279,8 +304,23 @@ impl Results {
             let (judged, failed) = self.uses.get(&feature.name).copied().unwrap_or_default();
             json!({ "name": feature.name, "kind": feature.kind, "reason": feature.unavailable, "judged": judged, "failed": failed })
         };
+        let describe_candidate = |listed: &Listed| {
+            let failure = listed.failure.as_ref().map(|id| &self.groups[id].example);
+            let (result, color) = match failure {
+                None => ("passed".to_owned(), "good"),
+                Some(failure) if failure.blames_chain => (format!("failed: {}", failure.id), "bad"),
+                Some(failure) => (format!("not judged: {}", failure.id), "warn"),
+            };
+            let report = format!("{}/{}", run_path(listed.seed), crate::page::FILE);
+            json!({
+                "seed": listed.seed, "time": format_seconds(listed.took), "features": listed.features,
+                "result": result, "color": color, "report": dir.join(&report).exists().then_some(report),
+            })
+        };
         let variables = json!({
             "name": name,
+            "candidates": Value::from_iter(self.latest.iter().map(describe_candidate)),
+            "unlisted": self.candidates - self.latest.len(),
             "totals": self.totals(),
             "groups": Value::from_iter(self.ranked_groups().into_iter().map(describe_group)),
             "features": Value::from_iter(features.iter().map(describe_feature)),

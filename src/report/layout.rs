@@ -30,6 +30,10 @@ pub const RECORDS: &str = "records.jsonl";
 pub const VERDICT: &str = "verdict.json";
 /// The name of the file with the run's JUnit report.
 pub const JUNIT: &str = "junit.xml";
+/// The index page in the directory of a suite, which also has its run directories.
+pub const SUITE_INDEX: &str = "index.html";
+/// The file in the directory of a suite that lists its runs.
+pub const SUITE_MANIFEST: &str = "suite.json";
 /// The name of the subdirectory of a run directory that holds the nodes' logs.
 pub const LOGS: &str = "logs";
 /// The name of the subdirectory that holds the run directory of each network of a scenario with `[networks]`.

@@ -157,7 +157,7 @@ impl Follower {
             logs.refresh();
             networks.push(collector.data(logs, log_bytes, progress));
         }
-        let data = Document::new(&self.run, networks);
+        let data = Document::new(&self.run, networks, self.run.stored_report()?.as_ref());
         Ok(Snapshot {
             data: serde_json::to_value(&data).map_err(std::io::Error::other)?,
             is_final: progress != RunProgress::Live,

@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 
 use itertools::Itertools as _;
 use trialnet_model::Plan;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
-use trialnet_model::verdict::Report;
+use trialnet_model::verdict::{Class, Finding, Report};
 
+use crate::logs::format::Level;
 use crate::logs::notable::{Cause, Message};
 use crate::logs::{LogIndex, MAX_REPORT_BYTES, node_of, notable};
 use crate::millis::ms;
@@ -43,12 +45,59 @@ impl Quotes {
             .sources()
             .enumerate()
             .filter(|(_, source)| Some(node_of(source)) == cause.node.as_deref());
-        let may_be_cause = |message: &Message| !message.is_about_connection || report.faults.is_empty();
+        let may_be_cause = |message: &Message| bears_on(message, report);
         Self {
             tails: files.map(tail).sorted().collect(),
             message: notable::find(&index, &lines, &cause).into_iter().find(may_be_cause),
         }
     }
+}
+
+/// Returns whether the last lines of a node's log bear on `finding`: the node has stopped working, or never began to.
+pub(crate) fn is_explained_by_tail(finding: &Finding) -> bool {
+    use FindingCode as Code;
+    matches!(
+        finding.code,
+        Code::Infra(_)
+            | Code::LivenessExit
+            | Code::LivenessRestart
+            | Code::LivenessHang
+            | Code::LivenessUnreachable
+            | Code::LivenessShutdown
+            | Code::LivenessNotRecovered
+            | Code::UpgradeExited
+            | Code::UpgradeUnreachable
+            | Code::UpgradeRollbackFailed
+            | Code::ExpectRecovery
+    )
+}
+
+/// Returns whether a notable `message` may be the cause of the most severe finding of `report`.
+fn bears_on(message: &Message, report: &Report) -> bool {
+    use FindingCode as Code;
+    let Some(finding) = report.findings.first() else {
+        return false;
+    };
+    // These findings state their own cause, or compare a value that no error explains.
+    let is_explained = matches!(
+        finding.code,
+        Code::ExpectCommand
+            | Code::ExpectFailure
+            | Code::ExpectHalt
+            | Code::ExpectLog
+            | Code::ExpectProposal
+            | Code::ExpectTxRefused
+            | Code::ExpectVersion
+            | Code::UpgradeChanges
+            | Code::UpgradeVersion
+    );
+    if is_explained || message.is_about_connection && !report.faults.is_empty() {
+        return false;
+    }
+    // A stalled chain may report no error, but repeats what it waits for.
+    let is_symptom = finding.class == Class::LivenessFailed && message.lines.len() >= notable::MIN_FREQUENT_LINES;
+    let is_elsewhere = finding.node.as_ref().is_some_and(|node| !message.nodes.contains(node));
+    is_symptom || message.level >= Level::Warning && !(is_elsewhere && finding.class == Class::ExpectationFailed)
 }
 
 /// Returns the Unix time from which a report's times count: when the network became ready, or else when the run began.

@@ -1,7 +1,7 @@
 //! Reads the logs of a run's nodes and services, merged by time. Unreadable parts are skipped, because the lines are
 //! only for display.
 
-mod format;
+pub(crate) mod format;
 pub(crate) mod notable;
 #[cfg(test)]
 pub(crate) mod tests;

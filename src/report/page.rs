@@ -18,10 +18,14 @@ use itertools::Itertools as _;
 use serde::Serialize;
 use serde_json::json;
 use trialnet_model::definition::Definition;
+use trialnet_model::verdict::{Report, Verdict};
+use trialnet_model::{Outcome, ScenarioPlan};
 
-use crate::layout::{LOGS, RunDirError};
+use crate::layout::{LOGS, RunDirError, SUITE_INDEX, SUITE_MANIFEST};
 use crate::logs::{LogIndex, MAX_REPORT_BYTES};
+use crate::outcome::check_outcome;
 use crate::stored_run::{RunProgress, StoredRun};
+use crate::text::prefixed;
 
 /// The report's file name in the run directory.
 pub const FILE: &str = "report.html";
@@ -34,6 +38,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/chart.js"),
     include_str!("page/lanes.js"),
     include_str!("page/logs.js"),
+    include_str!("page/address.js"),
     include_str!("page/page.js"),
     "})();\n",
 );
@@ -44,7 +49,8 @@ const SCRIPT: &str = concat!(
 /// If the run directory cannot be read.
 pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
     let run = StoredRun::open(run_dir)?;
-    let progress = match run.stored_report()? {
+    let report = run.stored_report()?;
+    let progress = match report {
         Some(_) => RunProgress::Finished,
         None => RunProgress::Incomplete,
     };
@@ -60,9 +66,14 @@ pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
     let relative = |path: &PathBuf| Some(path.strip_prefix(&run.path).ok()?.to_str()?.to_owned());
     let document = Document {
         files: files.iter().filter_map(relative).collect(),
-        ..Document::new(&run, networks)
+        suite: is_in_suite(&run.path).then(|| format!("../{SUITE_INDEX}")),
+        ..Document::new(&run, networks, report.as_ref())
     };
     Ok(html(&document, run.plan.name()))
+}
+
+fn is_in_suite(run_dir: &Path) -> bool {
+    run_dir.join("..").join(SUITE_MANIFEST).is_file()
 }
 
 /// Adds the files in `directory` and its subdirectories that are not empty, sorted by name.
@@ -85,14 +96,50 @@ pub(super) struct Document {
     scenario_text: String,
     /// The paths of the logs and diagnostics, relative to the page. The live page has none.
     files: Vec<String>,
+    /// The index page of the run's suite, relative to the page.
+    suite: Option<String>,
+    /// `None` if the scenario has no `[outcome]`, or the run has not ended.
+    outcome: Option<OutcomeData>,
     /// The data of each network. They become ready at the same time, so their times are comparable.
     networks: Vec<PageData>,
 }
 
+/// How the result of a run compares with its `[outcome]`.
+#[derive(Serialize)]
+struct OutcomeData {
+    /// The expected result, in words.
+    expected: String,
+    /// The text that replaces the verdict, if that alone would mislead.
+    label: Option<&'static str>,
+    is_met: bool,
+    mismatch: Option<String>,
+}
+
+impl OutcomeData {
+    fn of(plan: &ScenarioPlan, report: &Report) -> Option<Self> {
+        let outcome = plan.outcome()?;
+        let mismatch = check_outcome(plan, report).err();
+        let node = outcome.node.as_ref().filter(|node| *node != Outcome::ANY_NODE);
+        let finding = prefixed(" with ", outcome.code.as_ref()) + &prefixed(" on ", node);
+        Some(Self {
+            expected: format!("the verdict \"{}\"{finding}", outcome.verdict),
+            label: match (report.verdict == Verdict::Passed, &mismatch) {
+                (true, Some(_)) => Some("passed unexpectedly"),
+                (false, None) => Some("failed as expected"),
+                _ => None,
+            },
+            is_met: mismatch.is_none(),
+            mismatch: mismatch.map(|mismatch| mismatch.to_string()),
+        })
+    }
+}
+
 impl Document {
-    /// Combines the data of each of the run's networks.
-    pub(super) fn new(run: &StoredRun, networks: Vec<PageData>) -> Self {
+    /// Combines the data of each of the run's networks. `report` is that of the whole run, once it has ended.
+    pub(super) fn new(run: &StoredRun, networks: Vec<PageData>, report: Option<&Report>) -> Self {
         Self {
+            suite: None,
+            outcome: report.and_then(|report| OutcomeData::of(&run.plan, report)),
             scenario: run.plan.name().to_owned(),
             scenario_text: run.scenario_text().unwrap_or_default(),
             files: Vec::new(),

@@ -20,8 +20,8 @@ use trialnet_model::{ScenarioPlan, count};
 
 pub use self::merge::{MergeError, Shards};
 pub use self::shard::Shard;
-pub use self::stored::{FailedRun, MANIFEST, NotRun, SelectedRun, SuiteEnd, read_failed_runs};
-use crate::layout::JUNIT;
+pub use self::stored::{FailedRun, NotRun, SelectedRun, SuiteEnd, read_failed_runs};
+use crate::layout::{JUNIT, SUITE_INDEX};
 use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
 use crate::run_dir::{short_path, write_atomically};
 use crate::summary::{Layout, SCREEN_LINES, details};
@@ -31,8 +31,6 @@ use crate::ui::annotation::Annotation;
 use crate::ui::paint;
 use crate::{exit, finding, junit, page};
 
-/// The name of the index page in the directory of a suite.
-pub const INDEX: &str = "index.html";
 /// The number of lines that a failure may fill, however long the suite's output is.
 const MIN_FAILURE_LINES: usize = 10;
 /// The longest text of each part of a finding's message, in characters.
@@ -361,7 +359,7 @@ impl Suite {
     /// On an I/O error.
     pub fn write_reports(&self) -> std::io::Result<()> {
         write_atomically(&self.dir.join(JUNIT), self.junit().map_err(Error::other)?.as_bytes())?;
-        write_atomically(&self.dir.join(INDEX), self.index().as_bytes())?;
+        write_atomically(&self.dir.join(SUITE_INDEX), self.index().as_bytes())?;
         self.write_manifest()
     }
 

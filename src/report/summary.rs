@@ -9,7 +9,6 @@ mod rows;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
-use trialnet_model::codes::FindingCode;
 use trialnet_model::definition::Definition;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::error::InfraCode;
@@ -26,7 +25,7 @@ use self::rows::{
 };
 use crate::describe::step_result;
 use crate::layout::{PLAN, RECORDS, REPLAY, network_path};
-use crate::log_quotes::Quotes;
+use crate::log_quotes::{Quotes, is_explained_by_tail};
 use crate::outcome::check_outcome;
 use crate::run_dir::short_path;
 use crate::step_lines::{describe_overlap, label};
@@ -483,7 +482,7 @@ impl Summary<'_> {
         );
         self.lines.truncate(limit.saturating_sub(logs.len()).max(required));
         let room = limit.saturating_sub(self.lines.len() + logs.len());
-        let tail_lines = if has_cause || message.is_some() || first.code == FindingCode::ExpectSeries {
+        let tail_lines = if has_cause || message.is_some() || !is_explained_by_tail(first) {
             0
         } else {
             room.min(TAIL_LINES) / logs.len().max(1)
@@ -497,10 +496,25 @@ impl Summary<'_> {
         }
     }
 
-    /// Adds a row that counts the findings other than the most severe one, by code and most severe first.
+    /// Explains each further step that has failed, and counts the remaining findings by code, most severe first.
     fn push_other_findings(&mut self) {
-        let others = self.report.findings.iter().skip(1);
-        let counts = others
+        let report = self.report;
+        let mut explained = Vec::from_iter(report.findings.first().and_then(|first| first.step));
+        let mut others = Vec::new();
+        for other in report.findings.iter().skip(1) {
+            let step = other.step.and_then(|index| self.plan.steps.get(index));
+            let Some(step) = step.filter(|step| !explained.contains(&step.index) && explained.len() < MAX_STEPS) else {
+                others.push(other);
+                continue;
+            };
+            explained.push(step.index);
+            let title = format!("{}: {} ({})", step.index + 1, label(self.plan, step), other.code);
+            self.push_row("also step", &title, 2);
+            for (label, text) in finding::message_rows(other) {
+                self.push_row(label, &text, if label == "expected" { 1 } else { 3 });
+            }
+        }
+        let counts = (others.into_iter())
             .map(|other| (other.class, other.code.as_str()))
             .sorted()
             .dedup_with_count();

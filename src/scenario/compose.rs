@@ -72,13 +72,15 @@ pub fn default_name(file: &Path) -> String {
     if name.is_empty() { "scenario".to_owned() } else { name }
 }
 
-/// Inserts the parameters, the default roles and the differing groups of one run into its document, and selects its outcome.
+/// Inserts the parameters, the default roles, the networks' own versions and the differing groups of one run into its
+/// document, and selects its outcome.
 pub(crate) fn complete_case(case: &mut Case<'_>, chains: &ChainSet) -> Result<(), Vec<Problem>> {
     raw::add_default_roles(&mut case.root);
     let mut problems = Vec::new();
     let values = params::read_values(&case.root, &mut problems);
     if problems.is_empty() {
         substitute::substitute(&mut case.root, &values, &mut problems);
+        raw::expand_programs(&mut case.root);
         outcome::select(case, &values, &mut problems);
         raw::add_differing_groups(&mut case.root, chains, &mut problems);
     }

@@ -48,8 +48,21 @@ pub struct Problem {
     pub help: Option<String>,
     /// Other byte ranges of the file that help explain the problem, each with its label.
     pub related: Vec<(Range<usize>, String)>,
+    /// A valid example of the step or the table that has an error; `None` for a warning, or if there is none.
+    pub example: Option<Example>,
+    /// The key that an unknown key was probably meant to be.
+    pub(crate) meant_key: Option<&'static str>,
     /// The included file that has the problem; `None` for the scenario file.
     pub(crate) file: Option<Arc<SourceFile>>,
+}
+
+/// A part of the example that `trialnet explain` shows for a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Example {
+    /// The name under which `trialnet explain` describes the key.
+    pub key: String,
+    /// One step or table, as TOML.
+    pub text: String,
 }
 
 /// Whether a [`Problem`] is an error or a warning.
@@ -106,6 +119,13 @@ impl Diagnostics {
         &self.problems
     }
 
+    /// Gives the problems these examples, in order.
+    pub(crate) fn set_examples(&mut self, examples: Vec<Option<Example>>) {
+        for (problem, example) in self.problems.iter_mut().zip(examples) {
+            problem.example = example;
+        }
+    }
+
     /// Returns whether there are no problems.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -158,6 +178,10 @@ impl Diagnostics {
             handler
                 .render_report(&mut text, &diagnostic)
                 .expect("writing to a string cannot fail");
+            if let Some(Example { key, text: example }) = &problem.example {
+                let lines = example.replace('\n', "\n    ");
+                text += &format!("  example, from `trialnet explain {key}`:\n    {lines}\n");
+            }
             text.push('\n');
         }
         text.push_str(&self.summary());
@@ -236,6 +260,8 @@ impl Problem {
             label: "here".into(),
             help: None,
             related: Vec::new(),
+            example: None,
+            meant_key: None,
             file: None,
         }
     }

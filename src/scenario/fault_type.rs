@@ -87,7 +87,7 @@ impl FaultType {
                 read: read_fault::<T>,
                 schema: |definitions| {
                     let kind = Self::find(keyword_of::<T>()).expect("only registered faults are in the schema");
-                    define_table(T::NAME, T::DOC, &kind.fields::<T>(), definitions)
+                    define_table([T::NAME, T::TITLE, T::DOC], &kind.fields::<T>(), definitions)
                 },
             },
         }

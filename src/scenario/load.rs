@@ -18,6 +18,7 @@ use crate::compose::params::Assignments;
 use crate::compose::{self, Paths, edit};
 use crate::diag::{Diagnostics, Problem};
 use crate::document::standalone::{self, Additions};
+use crate::error_example::add_examples;
 use crate::is_definition;
 use crate::options::Options;
 use crate::paths::find_command_directory;
@@ -136,7 +137,7 @@ fn load_source(
     };
     let additions = find_additions(&root, source, paths, inputs, options);
     edit::apply(&mut root, &additions.to_edits(), &[], source, INPUTS_NAME);
-    let compiled = compile(root.clone(), source, options)?;
+    let compiled = compile(root.clone(), source, options).map_err(|errors| add_examples(errors, None))?;
     Ok(compiled.into_runs(&standalone::write(source, &root, paths, &additions)))
 }
 

@@ -16,6 +16,7 @@ mod networks;
 mod objects;
 mod overrides;
 mod params;
+mod program;
 mod query;
 pub(crate) mod read;
 mod run;
@@ -39,6 +40,7 @@ pub(crate) use self::networks::{NamedNetwork, split_networks};
 pub(crate) use self::objects::*;
 pub(crate) use self::overrides::*;
 pub(crate) use self::params::*;
+pub(crate) use self::program::expand_programs;
 pub(crate) use self::query::*;
 pub(crate) use self::read::*;
 pub(crate) use self::run::*;
@@ -238,7 +240,8 @@ tables! {
         /// If true, nodes, services and commands get `ANTITHESIS_SDK_LOCAL_OUTPUT`, and the assertions that they write
         /// to that path must hold. Default: false.
         assertions: bool,
-        /// If true, the steps continue after an invariant has failed. By default, the run ends at once.
+        /// If true, the steps continue after an invariant has failed. By default, a run ends at once, and a
+        /// session continues.
         r#continue: bool,
     }
 

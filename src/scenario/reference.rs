@@ -12,7 +12,7 @@ use crate::raw;
 /// The key whose value can be a chain definition. The keys of a definition file are those below it.
 pub const DEFINITION: &str = "network.chain";
 /// The part of a path that stands for a name that the user chooses, such as that of a group.
-const ANY_NAME: &str = "NAME";
+pub(crate) const ANY_NAME: &str = "NAME";
 /// The tables that repeat the keys of `network` and of a step.
 const REPEATING_TABLES: [&str; 2] = ["networks.NAME.", "chaos.schedule."];
 /// The longest line of an example. TOML cannot wrap an inline table, so a longer one is written as dotted keys.

@@ -25,6 +25,7 @@ pub use self::settings::{PreparedNodes, PreparedResource};
 use self::step_text::StepText;
 use crate::compile::{Compiled, LoadedScenario};
 use crate::diag::{Diagnostics, Problem, Severity};
+use crate::error_example::add_examples;
 use crate::fault_type::FaultType;
 use crate::options::Options;
 use crate::raw;
@@ -197,7 +198,7 @@ impl Script {
         let index = earlier.len();
         let compiled = self
             .compile_after(earlier, &text, options)
-            .map_err(|errors| quote_step(&errors, text.body()))?;
+            .map_err(|errors| add_examples(quote_step(&errors, text.body()), Some("steps")))?;
 
         let mut networks = compiled.plans[0].networks().iter().enumerate();
         let owner = networks.find(|(_, plan)| plan.steps[index].remote().is_none());

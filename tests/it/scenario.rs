@@ -1,5 +1,7 @@
 //! Tests the scenario language on a corpus: the diagnostics of invalid files and the plans of valid ones.
 
+mod hints;
+
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
@@ -124,56 +126,6 @@ fn invalid_files_match_their_diagnostic_snapshots() {
         }
     }
     assert!(failed.is_empty(), "snapshots differ: {failed:?}");
-}
-
-/// Applies a help text that dictates an edit: a replacement for the marked text, or a key to remove.
-fn apply_help(text: &str, problem: &Problem) -> Option<String> {
-    let help = problem.help.as_deref()?;
-    let marked = text.get(problem.span.clone())?;
-    let mut fixed = text.to_owned();
-    if let Some((name, _)) = help
-        .strip_prefix("did you mean `")
-        .and_then(|rest| rest.split_once("`?"))
-    {
-        let mut quoted = problem.message.split(['`', '"']).skip(1).step_by(2);
-        let wrong = quoted.find(|word| !word.is_empty() && marked.contains(word))?;
-        fixed.replace_range(problem.span.clone(), &marked.replace(wrong, name));
-    } else {
-        let (key, _) = help.strip_prefix("remove `")?.split_once('`')?;
-        // The entry is the shortest text after the key that is valid TOML and is followed by a delimiter.
-        let start = text[..(problem.span.end + 2).min(text.len())].rfind(&format!("{key} ="))?;
-        let mut ends = text[start..]
-            .match_indices([',', '}', '\n'])
-            .map(|(length, _)| start + length);
-        let end = ends.find(|end| text[start..*end].parse::<toml::Table>().is_ok())?;
-        let start = text[..start].rfind([' ', '\n']).map_or(0, |before| before + 1);
-        fixed.replace_range(start..end + usize::from(text[end..].starts_with(',')), "");
-    }
-    Some(fixed)
-}
-
-#[test]
-fn applying_a_suggested_edit_removes_its_problem() {
-    let (mut applied, mut ineffective) = (0, Vec::new());
-    for path in files("fixtures/invalid") {
-        let text = fs::read_to_string(&path).unwrap_or_default();
-        let before = diagnose(&path);
-        for problem in before.problems() {
-            let Some(fixed) = apply_help(&text, problem) else {
-                continue;
-            };
-            applied += 1;
-            let is_left = |other: &&Problem| other.message == problem.message || other.code == "scenario/syntax";
-            let count = |found: &Diagnostics| found.problems().iter().filter(is_left).count();
-            if load(&stem(&path), &fixed, Some(7)).is_err_and(|after| count(&after) >= count(&before)) {
-                ineffective.push((stem(&path), problem.help.clone()));
-            }
-        }
-    }
-    assert!(
-        ineffective.is_empty() && applied >= 40,
-        "of {applied} edits: {ineffective:#?}"
-    );
 }
 
 #[test]

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 pub(super) use trialnet_chain::accounts::operator;
-use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_chain::accounts::{derive_key, key_name, source_of};
+use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_chain::tx::{funded_name, senders};
 use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Network, Plan};

@@ -3,14 +3,13 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use trialnet_model::Network;
 use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::definition::{Definition, Port};
 use trialnet_rpc::{CometClient, EVM, Rpc, RpcError};
 
 use super::defaults::{APP_FILE, written_file};
-use super::query::{is_unknown_method, query};
 use super::proto;
+use super::query::{is_unknown_method, query};
 use crate::cometbft::config::CONFIG_FILE;
 use crate::ethereum::Endpoint;
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use fs_err as fs;
 use itertools::Itertools;
 use trialnet_model::files::text::{self, MAX_TOML};
-use trialnet_report::{layout, suite};
+use trialnet_report::layout;
+use trialnet_report::layout::{SUITE_INDEX, SUITE_MANIFEST};
 
 /// The files that command-line paths stand for.
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ pub struct Selection {
 /// each is recognized, and its description.
 const OUTPUT_DIRS: [(&[&str], &str); 4] = [
     (&[layout::PLAN, layout::RECORDS], "a run directory"),
-    (&[suite::MANIFEST, suite::INDEX], "the results of a suite"),
+    (&[SUITE_MANIFEST, SUITE_INDEX], "the results of a suite"),
     (&["results.jsonl", "base.toml"], "an exploration"),
     (&["homes/state.json"], "a state directory"),
 ];

@@ -10,11 +10,11 @@ use itertools::{Either, Itertools};
 use trialnet_control::RunHandle;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::{env, list};
-use trialnet_report::layout::{PLAN, network_path};
+use trialnet_report::exit;
+use trialnet_report::layout::{PLAN, SUITE_INDEX, network_path};
 use trialnet_report::logs::LogIndex;
 use trialnet_report::run_dir::LATEST;
 use trialnet_report::stored_run::StoredRun;
-use trialnet_report::{exit, suite};
 use trialnet_tasks::try_join_all;
 
 use super::context::Context;
@@ -94,7 +94,7 @@ pub(super) async fn run(args: &LogsArgs, Context { ui, cancel, .. }: Context<'_>
 }
 
 fn is_run_or_suite(dir: &Path) -> bool {
-    dir.join(PLAN).is_file() || dir.join(suite::INDEX).is_file()
+    dir.join(PLAN).is_file() || dir.join(SUITE_INDEX).is_file()
 }
 
 /// Returns the directory of the run that the user has named, or else of the default run.
@@ -105,7 +105,7 @@ async fn find_run_dir(run: Option<&str>) -> Result<PathBuf, CommandError> {
         Some(dir) => dir.to_owned(),
         None => RunHandle::find(run).await?.info().run_dir.clone(),
     };
-    if dir.join(suite::INDEX).is_file() {
+    if dir.join(SUITE_INDEX).is_file() {
         let error = CommandError::usage(format!("{} is a suite of several runs", dir.display()));
         return Err(error.with_help(format!("name one of them: `trialnet logs {}/NAME NODE`", dir.display())));
     }

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use clap::{Args, ValueHint};
 use itertools::Itertools;
 use trialnet_report::compare::{Comparison, Side, Threshold};
+use trialnet_report::layout::SUITE_INDEX;
 use trialnet_report::run_dir::LATEST;
 use trialnet_report::ui::Ui;
-use trialnet_report::{exit, page, suite};
+use trialnet_report::{exit, page};
 
 use super::context::Context;
 use super::watch;
@@ -52,7 +53,7 @@ fn write_page(run_dir: &Path, args: &ReportArgs, ui: &Ui) -> Result {
         let error = CommandError::usage("--fail-if needs two directories to compare");
         return Err(error.with_help("write `trialnet report BASE CHANGE --fail-if …`"));
     }
-    if run_dir.join(suite::INDEX).is_file() {
+    if run_dir.join(SUITE_INDEX).is_file() {
         if args.output.is_some() {
             let error = CommandError::usage(format!(
                 "{} is a suite, whose index links to several reports",
@@ -60,7 +61,7 @@ fn write_page(run_dir: &Path, args: &ReportArgs, ui: &Ui) -> Result {
             ));
             return Err(error.with_help("name one of the run directories in it, or several to compare them"));
         }
-        ui.out(&run_dir.join(suite::INDEX).to_string_lossy());
+        ui.out(&run_dir.join(SUITE_INDEX).to_string_lossy());
         return Ok(exit::PASSED);
     }
     let file = args.output.clone().unwrap_or_else(|| run_dir.join(page::FILE));

@@ -1,6 +1,7 @@
 //! `trialnet up`, `inject`, `heal` and `down`: start a session, and control any run through its API.
 
 mod project;
+mod running;
 mod state;
 
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use clap::{Args, ValueHint};
 use futures::StreamExt as _;
 use trialnet_agent::process::process_table::ProcessId;
 use trialnet_control::RunHandle;
-use trialnet_control::api::{ControlError, FinishResult, RunEvent, StepRequest, StepSource};
+use trialnet_control::api::{ControlError, FinishResult, RunEvent, Status, StepRequest, StepSource};
 use trialnet_model::error::BoxError;
 use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;
@@ -62,9 +63,9 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     state: Option<PathBuf>,
 
-    /// End the session that uses the --state directory first, so that its nodes restart on the current binary and
-    /// scenario.
-    #[arg(long, requires = "state")]
+    /// End the running session of this scenario first, so that the nodes start on the current binary and scenario.
+    /// They keep their data only with --state.
+    #[arg(long)]
     restart: bool,
 
     /// How long the session lasts. It then ends as with `trialnet down`.
@@ -186,6 +187,16 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     {
         ui.err("`up` starts only the network; `trialnet run` also runs the file's steps, load and chaos");
     }
+    if let Some((run, status)) = running::find(args, &session).await? {
+        if !args.restart && running::is_unchanged(&status, &session, args) {
+            ui.err("this network is already running; add --restart to start it again");
+            print_started(&status, args.json, ui);
+            return Ok(exit::PASSED);
+        }
+        if args.restart && args.state.is_none() {
+            Box::pin(end_for_restart(&run, context)).await?;
+        }
+    }
     if let Some(root) = &args.state {
         let path = state::locate(root, session.plan.first())?;
         // The lock does not show a session whose directory was deleted.
@@ -224,18 +235,21 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     drop(terminal);
     match detached {
         Detached::Ready(run) | Detached::Held(run, _) => {
-            let status = run.status().await?;
-            match args.json {
-                false => ui.out(&render_with_commands(&status)),
-                true => print_json(ui, &status),
-            }
+            print_started(&run.status().await?, args.json, ui);
             Ok(exit::PASSED)
         }
         Detached::Ended(outcome) => Ok(exit::for_report(&outcome.report)),
     }
 }
 
-/// Ends a session whose network the next one continues. Its verdict does not matter.
+fn print_started(status: &Status, is_json: bool, ui: &Ui) {
+    match is_json {
+        false => ui.out(&render_with_commands(status)),
+        true => print_json(ui, status),
+    }
+}
+
+/// Ends a session that the next one replaces. Its verdict does not matter.
 async fn end_for_restart(run: &RunHandle, context: Context<'_>) -> Result<()> {
     let result = finish_run(run, false, context).await?;
     if result.exit_code != exit::PASSED {

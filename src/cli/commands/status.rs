@@ -1,11 +1,18 @@
 //! `trialnet status` and `env`: describe a running network.
 
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
 use clap::Args;
+use trialnet_agent::binary::find_program;
 use trialnet_control::RunHandle;
 use trialnet_control::api::{NodeStatus, Stage, Status};
 use trialnet_model::Ms;
+use trialnet_model::definition::spec::Program;
 use trialnet_model::duration::format_seconds;
+use trialnet_report::layout::SCENARIO;
 use trialnet_report::run_dir::relative_path;
+use trialnet_report::stored_run::StoredRun;
 use trialnet_report::table::table_with_header;
 use trialnet_report::text::{keyword, strip_controls};
 use trialnet_report::ui::Ui;
@@ -113,7 +120,40 @@ fn render(status: &Status) -> String {
     for found in &status.findings {
         lines.push(format!("finding {}", finding::one_line(found, FINDING_WIDTH)));
     }
+    for binary in find_newer_binaries(&info.run_dir) {
+        let binary = relative_path(&binary);
+        lines.push(format!(
+            "{} is newer than this network; `trialnet up FILE --restart` runs it",
+            binary.display()
+        ));
+    }
     lines.join("\n")
+}
+
+/// Returns the binaries of a run that have been written since it began.
+fn find_newer_binaries(run_dir: &Path) -> BTreeSet<PathBuf> {
+    let modified = |path: &Path| path.metadata().and_then(|file| file.modified()).ok();
+    let mut newer = BTreeSet::new();
+    // The scenario is the first file of a run.
+    let (Ok(run), Some(began)) = (StoredRun::open(run_dir), modified(&run_dir.join(SCENARIO))) else {
+        return newer;
+    };
+    for plan in run.plan.networks() {
+        let versions = trialnet_chains::chain_by_name(&plan.network.chain).plan_programs(plan);
+        for (_, program) in versions.into_iter().filter_map(|(_, programs)| programs.ok()).flatten() {
+            if let Program::Chain {
+                binary: Some(binary),
+                download: None,
+                ..
+            } = program
+                && let Ok(path) = find_program(&binary, None)
+                && modified(&path) > Some(began)
+            {
+                newer.insert(path);
+            }
+        }
+    }
+    newer
 }
 
 fn to_row(node: &NodeStatus) -> [String; 7] {

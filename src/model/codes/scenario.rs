@@ -102,6 +102,9 @@ codes! {
         "The key is valid but has no effect here, which is probably a mistake. Examples: `continue` on a step without \
          an expectation, `never = false`, or `background` on a `never` expectation (which always runs concurrently \
          with later steps).";
+    NO_SHELL = "scenario/no-shell", "a command has a variable or a pipe, but no shell runs it",
+        "A `run` step starts its program directly, so `$NAME`, `|` and `>` are passed as plain arguments. This is a \
+         warning. Write `[\"sh\", \"-c\", \"…\"]`, or use a template such as `{{ nodes[0].rpc }}`.";
     BACKGROUND = "scenario/background", "a step cannot run in the background, or a join has no background step",
         "`background = true` applies to `load`, `wait`, `restart`, `upgrade` and `expect`. Faults do not need it: \
          they stay active during later steps until their `for` expires or they are healed. `join` waits for an earlier \

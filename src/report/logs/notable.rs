@@ -22,7 +22,7 @@ const MAX_FAULT_LEAD: i64 = 20_000;
 /// A message is more frequent if its rate has grown by this factor…
 const MIN_RATE_FACTOR: f64 = 3.0;
 /// …and it has this many lines in the interval.
-const MIN_FREQUENT_LINES: usize = 8;
+pub(crate) const MIN_FREQUENT_LINES: usize = 8;
 /// The usual words for a failed connection. Every fault and every probe of a link causes such messages.
 const CONNECTION_ERRORS: [&str; 8] = [
     "connection reset",
@@ -108,6 +108,8 @@ pub(crate) struct Message {
     pub(crate) nodes: BTreeSet<String>,
     /// The positions of the message's lines in the interval, among all lines.
     pub(crate) lines: Vec<usize>,
+    /// The same for the whole run.
+    pub(crate) all_lines: Vec<usize>,
 }
 
 /// The occurrences of one message.
@@ -119,6 +121,8 @@ struct Occurrences<'a> {
     before: usize,
     /// The positions of the lines in the interval.
     inside: Vec<usize>,
+    /// The positions of all lines.
+    all: Vec<usize>,
     /// The nodes that have logged the message before the end of the interval.
     nodes: BTreeSet<&'a str>,
 }
@@ -127,9 +131,12 @@ struct Occurrences<'a> {
 pub(crate) fn find(index: &LogIndex, lines: &[Line], cause: &Cause) -> Vec<Message> {
     let nodes = index.sources().map(super::node_of).collect_vec();
     let mut messages: HashMap<String, Occurrences<'_>> = HashMap::new();
-    let lines = &lines[..lines.partition_point(|line| line.at <= cause.interval.end)];
     for (position, line) in lines.iter().enumerate().filter(|(_, line)| !line.is_continuation) {
         let occurrences = messages.entry(template(&line.text)).or_default();
+        occurrences.all.push(position);
+        if line.at > cause.interval.end {
+            continue;
+        }
         occurrences.nodes.insert(nodes[line.source]);
         match line.at {
             at if at >= cause.interval.start => occurrences.inside.push(position),
@@ -137,6 +144,7 @@ pub(crate) fn find(index: &LogIndex, lines: &[Line], cause: &Cause) -> Vec<Messa
             _ => occurrences.before += 1,
         }
     }
+    let lines = &lines[..lines.partition_point(|line| line.at <= cause.interval.end)];
     let (Some(first), Some(last)) = (lines.first(), lines.last()) else {
         return Vec::new();
     };
@@ -167,6 +175,7 @@ pub(crate) fn find(index: &LogIndex, lines: &[Line], cause: &Cause) -> Vec<Messa
             text: strip_header(&line.text),
             nodes: occurrences.inside.iter().map(node_of).collect(),
             lines: occurrences.inside,
+            all_lines: occurrences.all,
         })
     };
     let rank = |message: &Message| {

@@ -5,10 +5,10 @@ const view = { from: 0, to: 1, all: true, chosen: new Set(), selection: null };
 let chart, drawing, tip, width = 900, scale, plot;
 
 const defaultRange = () => data.ready ? [Math.max(runRange[0], -Math.max(1000, runRange[1] * 0.03)), Math.max(runRange[1], 1000)] : runRange;
-const color = (at, light) => {
-  const dark = matchMedia("(prefers-color-scheme: dark)").matches && !matchMedia("print").matches;
-  return `hsl(${HUES[at % HUES.length]} 65% ${dark ? 66 : light ?? 42}%)`;
-};
+const color = (at, light = 42) => `light-dark(${[light, 66].map((lightness) => `hsl(${HUES[at % HUES.length]} 65% ${lightness}%)`).join(",")})`;
+const TIMELINE_KEYS = "Arrow keys pan, plus and minus zoom, and 0 shows the whole run. Shift and the arrow keys move a cursor that reads the heights. Enter shows the logs at the cursor, and [ and ] begin and end the selection there.";
+// The share of the visible interval that a click selects on each side of its moment, and the least milliseconds.
+const MOMENT_SHARE = 0.02, MIN_MOMENT = 250;
 
 // Time axis intervals of 15 s and more, in seconds, aligned to minutes and hours.
 const TIME_STEPS = [15, 30, 60, 120, 300, 600, 1200, 1800, 3600, 7200, 21600, 43200, 86400];
@@ -25,48 +25,75 @@ function ticks(from, to, space, timed) {
 function figure() {
   drawing = s("svg", { role: "group", "aria-label": "Heights, faults, steps and findings over time" });
   tip = h("div", { class: "tip", "aria-hidden": "true" });
-  chart = h("div", { class: "chart", tabindex: 0, role: "application", "aria-label": "Timeline. Arrow keys pan, plus and minus zoom, 0 shows the whole run. Shift and the arrow keys move a cursor that reads the heights." }, drawing, tip);
+  chart = h("div", { class: "chart", tabindex: 0, role: "application", "aria-label": `Timeline. ${TIMELINE_KEYS}` }, drawing, tip);
   const tools = h("div", { class: "tools" },
     h("button", { type: "button", id: "zoom-to-selection", onclick: () => show(...view.selection) }, "Zoom to selection"),
     h("button", { type: "button", onclick: () => zoom(0.5) }, "Zoom in"),
     h("button", { type: "button", onclick: () => zoom(2) }, "Zoom out"),
     h("button", { type: "button", onclick: reset }, "Whole run"));
-  chart.addEventListener("keydown", (event) => {
-    const step = (view.to - view.from) / 8;
-    const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
-    if (event.shiftKey && by) { event.preventDefault(); moveCursor(by); return; }
-    const act = { ArrowLeft: () => pan(-step), ArrowRight: () => pan(step), "+": () => zoom(0.5), "=": () => zoom(0.5), "-": () => zoom(2), 0: reset, Home: reset }[event.key];
-    if (act && !event.ctrlKey && !event.metaKey && !event.altKey) { event.preventDefault(); act(); }
-  });
-  let dragStart = null;
-  chart.addEventListener("pointerdown", (event) => { if (event.button === 0) dragStart = pointerTime(event); });
-  chart.addEventListener("pointermove", (event) => hover(event, dragStart));
-  chart.addEventListener("pointerleave", hideCursor);
-  chart.addEventListener("blur", hideCursor);
-  window.addEventListener("pointerup", (event) => {
-    if (dragStart === null) return;
-    const [from, to] = [dragStart, pointerTime(event)].sort((a, b) => a - b);
-    dragStart = null;
-    if (scale && (to - from) > (view.to - view.from) * 0.005) {
-      logFilter.message = null;
-      select([from, to]);
-    }
-  });
-  chart.addEventListener("dblclick", reset);
-  const legend = h("div", { class: "legend", role: "group", "aria-label": "Highlight nodes" }, eachNetwork(() => data.nodes.map((node, at) => {
-    const { chosen } = view;
-    const button = h("button", { type: "button", "aria-pressed": "false", onclick: () => {
-      if (chosen.has(at)) chosen.delete(at); else chosen.add(at);
-      button.setAttribute("aria-pressed", chosen.has(at));
-      draw();
-    } }, h("span", { class: "swatch", style: `background:${color(at)}` }), qualified(node.name));
-    return button;
-  })));
+  chart.addEventListener("keydown", handleTimelineKey);
+  followPointer();
   new ResizeObserver(() => { const now = chart.clientWidth; if (now && now !== width) { width = now; draw(); } }).observe(chart);
   window.addEventListener("beforeprint", () => { document.querySelectorAll("details").forEach((element) => { element.open = true; }); draw(); });
-  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => draw());
-  return section("time", "Timeline", chart, tools, legend, h("div", { id: "part-lanes" }),
-    h("details", { class: "keys" }, h("summary", {}, "Drag to select an interval of the logs. More about this chart"), "Each curve is a node's height; a gap means that the node was not observed. ", report.finality && "A dashed curve is a node's finalized height. A cross marks a reorg, and the line below it spans the replaced blocks. ", "A fault's bar is pale until its effect is verified and while it is being reverted; the green line after it is the time to recovery, ± the poll interval. A lane of a series has the colors of the nodes. Double-click to see the whole run. Shift and the arrow keys move a cursor that reads the heights."));
+  return section("time", "Timeline", chart, tools, h("div", { id: "part-legend" }), h("div", { id: "part-lanes" }),
+    h("details", { class: "keys" }, h("summary", {}, "Click a moment, a step, a fault or a finding for its logs, or drag over an interval. More about this chart"), "Each curve is a node's height; a gap means that the node was not observed. ", report.finality && "A dashed curve is a node's finalized height. A cross marks a reorg, and the line below it spans the replaced blocks. ", "A fault's bar is pale until its effect is verified and while it is being reverted; the green line after it is the time to recovery, ± the poll interval. A lane of a series has the colors of the nodes. Double-click to see the whole run. ", TIMELINE_KEYS));
+}
+
+function nodeButtons() {
+  const toggle = (chosen, at) => {
+    if (!chosen.delete(at)) chosen.add(at);
+    updatePart("legend", nodeButtons());
+    draw();
+  };
+  return h("div", { class: "legend", role: "group", "aria-label": "Highlight nodes" }, eachNetwork(() => data.nodes.map((node, at) => {
+    const { chosen } = view;
+    return h("button", { type: "button", "aria-pressed": String(chosen.has(at)), onclick: () => toggle(chosen, at) }, h("span", { class: "swatch", style: `background:${color(at)}` }), qualified(node.name));
+  })));
+}
+
+function handleTimelineKey(event) {
+  const step = (view.to - view.from) / 8;
+  const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+  if (event.shiftKey && by) { event.preventDefault(); moveCursor(by); return; }
+  const cursor = cursorTime(), [from, to] = view.selection ?? [view.from, view.to];
+  const act = {
+    ArrowLeft: () => pan(-step), ArrowRight: () => pan(step), "+": () => zoom(0.5), "=": () => zoom(0.5), "-": () => zoom(2), 0: reset, Home: reset,
+    Enter: () => showLogsAt(event.target, cursor),
+    "[": () => select([cursor, to > cursor ? to : view.to]),
+    "]": () => select([from < cursor ? from : view.from, cursor]),
+  }[event.key];
+  // Some layouts need AltGr, which counts as Ctrl and Alt, for the brackets.
+  if (act && !event.metaKey && event.ctrlKey === event.altKey) { event.preventDefault(); act(); }
+}
+
+function followPointer() {
+  let pressed = null;
+  chart.addEventListener("pointerdown", (event) => { if (event.button === 0) pressed = { time: pointerTime(event), x: event.clientX, target: event.target }; });
+  chart.addEventListener("pointermove", (event) => hover(event, pressed?.time ?? null));
+  chart.addEventListener("pointerleave", hideCursor);
+  chart.addEventListener("blur", hideCursor);
+  chart.addEventListener("dblclick", reset);
+  // The browser cancels a touch that scrolls the page.
+  window.addEventListener("pointercancel", () => { pressed = null; });
+  window.addEventListener("pointerup", (event) => {
+    if (!pressed) return;
+    const { time, x, target } = pressed;
+    pressed = null;
+    if (Math.abs(event.clientX - x) < 5) return showLogsAt(target, time);
+    logFilter.message = null;
+    select([time, pointerTime(event)].sort((a, b) => a - b));
+  });
+}
+
+// Selects the interval of the step, fault or finding that `element` draws, or else the moment `time`.
+function showLogsAt(element, time) {
+  const own = element.closest("[data-interval]")?.dataset.interval.split(",").map(Number);
+  const margin = own ? Math.max(0, MIN_MOMENT - (own[1] - own[0]) / 2) : Math.max(MIN_MOMENT, (view.to - view.from) * MOMENT_SHARE);
+  const [from, to] = own ?? [time, time];
+  logFilter.message = null;
+  view.selection = [from - margin, to + margin].map(Math.round);
+  draw();
+  updateLogs(logLines?.find((line) => line.time >= from && line.time <= to + margin && passesFilter(line)));
 }
 
 const pointerTime = (event) => {
@@ -77,16 +104,16 @@ const pointerTime = (event) => {
 function show(from, to) {
   const min = 200;
   if (to - from < min) { const middle = (from + to) / 2; from = middle - min / 2; to = middle + min / 2; }
-  view.from = Math.max(runRange[0], from);
-  view.to = Math.min(runRange[1], to);
+  view.from = Math.round(Math.max(runRange[0], from));
+  view.to = Math.round(Math.min(runRange[1], to));
   if (view.to - view.from < min) view.to = view.from + min;
   view.all = false;
   draw();
   if (!view.selection) updateLogs();
 }
-// Selects the interval whose logs are shown; `null` for the visible one.
+// Selects the interval whose logs are shown; `null` for the visible one. The address has whole milliseconds.
 function select(interval) {
-  view.selection = interval;
+  view.selection = interval?.map(Math.round) ?? null;
   draw();
   updateLogs();
 }
@@ -122,10 +149,10 @@ function hover(event, dragStart) {
   tip.setAttribute("aria-hidden", "true");
   if (scale) inspect(pointerTime(event), dragStart);
 }
+const cursorTime = () => view.cursor >= view.from && view.cursor <= view.to ? view.cursor : (view.from + view.to) / 2;
 // Moves the keyboard cursor, and announces its values to screen readers.
 function moveCursor(by) {
-  const last = view.cursor >= view.from && view.cursor <= view.to ? view.cursor : (view.from + view.to) / 2;
-  view.cursor = Math.min(view.to, Math.max(view.from, last + by * (view.to - view.from) / 50));
+  view.cursor = Math.min(view.to, Math.max(view.from, cursorTime() + by * (view.to - view.from) / 50));
   tip.removeAttribute("aria-hidden");
   tip.setAttribute("role", "status");
   inspect(view.cursor, null);
@@ -213,6 +240,7 @@ function draw() {
   drawing.setAttribute("height", y);
   preserveView(drawing, () => drawing.replaceChildren(...parts, ...lanes));
   eachNetwork(bands);
+  saveView();
 }
 
 // Draws the selected network's part of the timeline below `y`. Returns where its heights begin, and where it ends.
@@ -235,10 +263,10 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
     label("findings", at + 10);
     report.findings.forEach((finding, index) => {
       if (!inside(finding.since_ms, finding.since_ms)) return;
-      const x = scale(finding.since_ms), id = scopedId(`finding-${index}`);
+      const x = scale(finding.since_ms);
       const caption = `${finding.code}${finding.node ? ` on ${finding.node}` : ""} at ${formatTime(finding.since_ms)}`;
-      lanes.push(s("path", { class: `mark ${severity(finding.class) === "warn" ? "warn" : ""}`, d: `M${x} ${at + 12}l-6 -11h12z`, tabindex: 0, role: "link", "aria-label": caption, style: "cursor:pointer",
-        onclick: () => focusFinding(id), onkeydown: (event) => { if (event.key === "Enter") focusFinding(id); } }, title(caption)));
+      lanes.push(s("path", { class: `mark ${severity(finding.class) === "warn" ? "warn" : ""}`, d: `M${x} ${at + 12}l-6 -11h12z`, tabindex: 0, role: "button", "aria-label": caption,
+        "data-interval": findingInterval(finding, index) }, title(caption)));
       // There is only space for a label if there is a single finding.
       if (report.findings.length > 1) return;
       const alignEnd = x > (left + right) / 2;
@@ -390,7 +418,7 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
       const [a, b] = clip(step.began_ms, stepEnd(step));
       const state = stepState(step);
       const caption = `${step.index + 1}. ${step.title}: ${state}, ${formatTime(step.began_ms)} to ${formatTime(step.ended_ms)}${step.observed ? `; ${step.observed}` : ""}`;
-      lanes.push(s("rect", { class: `step ${step.state} ${step.index % 2 ? "odd" : ""}`, x: a, width: Math.max(1.5, b - a), y: at + placed[index] * 17, height: 15, tabindex: 0, role: "img", "aria-label": caption }, title(caption)));
+      lanes.push(s("rect", { class: `step ${step.state} ${step.index % 2 ? "odd" : ""}`, x: a, width: Math.max(1.5, b - a), y: at + placed[index] * 17, height: 15, tabindex: 0, role: "button", "aria-label": caption, "data-interval": [step.began_ms, stepEnd(step)] }, title(caption)));
       const inner = truncate(`${step.index + 1}. ${step.title}`, b - a) || (b - a > 14 ? String(step.index + 1) : "");
       if (inner) lanes.push(s("text", { class: "inner", x: a + 4, y: at + placed[index] * 17 + 11 }, inner));
     });
@@ -418,13 +446,6 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
   return { top, bottom: y };
 }
 
-function focusFinding(id) {
-  const card = document.getElementById(id);
-  card?.closest("details")?.setAttribute("open", "");
-  card?.scrollIntoView({ block: "center" });
-  card?.focus({ preventScroll: true });
-}
-
 // Draws a fault's five states and its recovery.
 function lane(fault, middle, clip, inside, right) {
   const times = [fault.planned_ms, fault.injected_ms, fault.verified_ms, fault.reverted_ms, fault.revert_verified_ms];
@@ -435,7 +456,7 @@ function lane(fault, middle, clip, inside, right) {
     (fault.manual_heal_ms ?? null) !== null && `healed manually ${formatTime(fault.manual_heal_ms)}`,
     ...Object.entries(fault.dropped ?? {}).map(([node, time]) => `dropped on ${node} ${formatTime(time)}: its pod or container was replaced`),
     fault.recovery_ms !== null && `recovered after ${formatDuration(fault.recovery_ms)} ± ${formatDuration(data.poll)}`, fault.skipped && `skipped: ${fault.skipped}`].filter(Boolean).join("\n");
-  const group = s("g", { tabindex: 0, role: "img", "aria-label": caption.replaceAll("\n", ", "), "data-lane": fault.id, "data-state": state }, title(caption));
+  const group = s("g", { tabindex: 0, role: "button", "aria-label": caption.replaceAll("\n", ", "), "data-interval": [fault.planned_ms, laneEnd(fault)], "data-lane": fault.id, "data-state": state }, title(caption));
   const bar = (kind, from, to, height) => {
     if (from === null || to === null || !inside(from, to)) return;
     const [a, b] = clip(from, to);

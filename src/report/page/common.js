@@ -27,7 +27,14 @@ const title = (text) => s("title", {}, text);
 const scopedId = (id) => networkName ? `${networkName}-${id}` : id;
 const scopedTitle = (text) => networkName ? `${text} of ${networkName}` : text;
 const qualified = (name) => networkName ? `${networkName}/${name}` : name;
-const section = (id, name, ...rest) => h("section", { id: scopedId(id), "aria-label": scopedTitle(name) }, h("h2", {}, scopedTitle(name)), rest);
+const section = (id, name, ...rest) => h("section", { id: scopedId(id), tabindex: -1, "aria-label": scopedTitle(name) }, h("h2", {}, scopedTitle(name)), rest);
+// Scrolls to the element with this ID, and focuses it.
+function goTo(id) {
+  const element = document.getElementById(id);
+  element?.closest("details")?.setAttribute("open", "");
+  element?.scrollIntoView();
+  element?.focus({ preventScroll: true });
+}
 
 // ---- formatting
 
@@ -37,17 +44,20 @@ function formatDuration(ms) {
   const size = Math.abs(ms);
   if (size < 1000) return `${Math.round(ms)} ms`;
   if (size < 120000) return `${round(ms / 1000, size < 10000 ? 2 : 1)} s`;
-  return `${Math.floor(size / 60000) * Math.sign(ms)} min ${Math.round((size % 60000) / 1000)} s`;
+  const seconds = Math.round(size / 1000);
+  return `${Math.floor(seconds / 60) * Math.sign(ms)} min ${seconds % 60} s`;
 }
 function formatTime(ms, step) {
   if (ms === null || ms === undefined) return "–";
   const digits = step && step < 1000 ? (step < 10 ? 3 : step < 100 ? 2 : 1) : step ? 0 : 1;
-  const size = Math.abs(ms);
-  const sign = ms < 0 ? "−" : "";
+  // Round first, so that the seconds never round up to 60.
+  const size = Math.round(round(Math.abs(ms) / 1000, digits) * 1000);
+  const sign = ms < 0 && size > 0 ? "−" : "";
   if (size < 100000) return `${sign}${(size / 1000).toFixed(digits)} s`;
   const minutes = Math.floor(size / 60000);
   return `${sign}${minutes}:${((size % 60000) / 1000).toFixed(digits).padStart(digits ? 3 + digits : 2, "0")}`;
 }
+const formatMoment = (ms) => data.ready ? `${formatTime(Math.abs(ms))} ${ms < 0 ? "before" : "after"} ready` : `${formatTime(ms)} after the start`;
 const formatNumber = (number) => number.toLocaleString("en-US");
 // Formats a value of a series with three significant digits, as the terminal does.
 function formatValue(value, unit) {
@@ -65,7 +75,7 @@ function formatNames(list) {
 }
 const formatUtc = (ms) => new Date(data.wall + ms).toISOString().replace("T", " ").slice(0, 23) + " UTC";
 const severity = (verdict) => verdict === "passed" ? "good" : ["infrastructure", "interrupted", "inconclusive"].includes(verdict) ? "warn" : "bad";
-const findingLocation = (finding) => [networkName && `in ${networkName}`, finding.node && `on ${finding.node}`, finding.height !== null && `at height ${finding.height}`].filter(Boolean).join(" ");
+const findingLocation = (finding) => [networkName && `in ${networkName}`, finding.node && `on ${finding.node}`, finding.height !== null && `(height ${finding.height})`].filter(Boolean).join(" ");
 const describeFault = (fault) => data.fault_descriptions[fault.id] ?? `${fault.kind} on ${formatNames(fault.targets)}`;
 
 // ---- time series, as flattened (time, value) pairs
@@ -102,6 +112,8 @@ const onset = (fault) => fault.verified_ms ?? fault.injected_ms ?? fault.planned
 const faultEnd = (fault) => fault.reverted_ms ?? fault.revert_verified_ms ?? data.teardown ?? data.end;
 const recovered = (fault) => fault.recovery_ms === null || fault.revert_verified_ms === null ? null : fault.revert_verified_ms + fault.recovery_ms;
 const stepEnd = (step) => step.ended_ms ?? data.teardown ?? data.end;
+// Returns the step of a finding: the one that has failed, or else the latest one that had begun.
+const stepOf = (finding) => report.steps.find((step) => step.index === finding.step) ?? report.steps.findLast((step) => step.began_ms !== null && step.began_ms <= finding.since_ms);
 const laneEnd = (fault) => Math.max(faultEnd(fault), fault.revert_verified_ms ?? 0, recovered(fault) ?? 0);
 
 // The height at which a node without a block is drawn.

@@ -19,7 +19,10 @@ function laneButtons() {
 
 // Returns the tooltip's line about a series.
 function describeLane({ name, unit, curves }, time) {
-  const values = curves.map(([, points]) => points.findLast(([at]) => at <= time)?.[1] ?? null).filter((value) => value !== null);
+  const all = curves.map(([label, points]) => [label, points.findLast(([at]) => at <= time)?.[1] ?? null]).filter(([, value]) => value !== null);
+  const chosen = all.filter(([label]) => view.chosen.has(data.nodes.findIndex((node) => node.name === label)));
+  if (chosen.length) return `${name}: ${chosen.slice(0, MAX_TOOLTIP_NODES).map(([label, value]) => `${label} ${formatValue(value, unit)}`).join(", ")}`;
+  const values = all.map(([, value]) => value);
   return values.length > 0 && `${name}: ${[...new Set([Math.min(...values), Math.max(...values)].map((value) => formatValue(value, unit)))].join(" to ")}`;
 }
 

@@ -37,7 +37,9 @@ struct MessageData {
     text: String,
     level: u8,
     description: String,
-    /// The positions of the message's rows in the interval.
+    /// The position of the message's first row in the interval.
+    first: usize,
+    /// The positions of all of its rows.
     rows: Vec<usize>,
 }
 
@@ -60,7 +62,8 @@ impl LogData {
             description: message.describe(),
             text: message.text,
             level: message.level as u8,
-            rows: message.lines,
+            first: message.lines[0],
+            rows: message.all_lines,
         };
         Self {
             sources: index.sources().map(str::to_owned).collect(),

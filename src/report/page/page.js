@@ -269,6 +269,10 @@ function updatePart(name, part) {
   }
   preserveView(container, () => container.replaceChildren(...[part].filter(Boolean)));
 }
+function contents() {
+  const sections = [...document.querySelectorAll("main section[id]")];
+  return h("nav", { "aria-label": "Sections" }, sections.map((one) => h("a", { href: `#${one.id}` }, one.getAttribute("aria-label"))));
+}
 function refresh() {
   updatePart("head", isCombined() ? headOfNetworks() : head());
   updatePart("active-faults", perNetwork(activeFaults));
@@ -282,6 +286,8 @@ function refresh() {
   updatePart("checks", perNetwork(checks));
   updatePart("nodes", perNetwork(nodeTable));
   updatePart("foot", perNetwork(foot));
+  updatePart("contents", contents());
+  updatePart("legend", nodeButtons());
   updatePart("lanes", laneButtons());
   updatePart("omitted", perNetwork(omittedLogs));
   draw();
@@ -305,6 +311,21 @@ function applyPatch(root, patch) {
   }
   return root;
 }
+// Whether a mouse button or a finger is down, and whether an update is waiting for its release. An update replaces
+// elements, which would lose the click.
+let isPressed = false, isOutdated = false;
+function refreshUnlessPressed() {
+  isOutdated = isPressed;
+  if (isOutdated) return;
+  refresh();
+  if (data.progress !== "live" && !view.selection && !isReadingLogs()) showCause();
+}
+function deferUpdatesWhilePressed() {
+  window.addEventListener("pointerdown", (event) => { isPressed = event.button === 0 && !event.target.closest("select"); }, true);
+  // The click follows the release.
+  const release = () => setTimeout(() => { isPressed = false; if (isOutdated) refreshUnlessPressed(); });
+  for (const name of ["pointerup", "pointercancel", "contextmenu"]) window.addEventListener(name, release);
+}
 function follow() {
   const events = new EventSource("events");
   const renew = (next) => {
@@ -312,10 +333,8 @@ function follow() {
     setData(next);
     // If the view shows the end of the run, keep following it.
     if (tail) [view.from, view.to] = [runRange[1] - length, runRange[1]];
-    refresh();
-    if (data.progress === "live") return;
-    events.close();
-    if (!view.selection) showCause();
+    refreshUnlessPressed();
+    if (data.progress !== "live") events.close();
   };
   // Each connection starts with a full snapshot, so nothing is lost after a reconnect.
   events.addEventListener("snapshot", (event) => { disconnected = false; renew(JSON.parse(event.data)); });
@@ -330,10 +349,15 @@ function follow() {
 
 setData(JSON.parse(document.getElementById("data").textContent));
 const part = (name) => h("div", { id: `part-${name}` });
-document.getElementById("head").append(part("head"), part("active-faults"));
+document.getElementById("head").append(part("head"), part("active-faults"), part("contents"));
 document.getElementById("main").append(part("findings"), figure(), logViewer(), part("faults"), part("load"), part("inputs"), part("upgrades"), part("blocks"), part("steps"), part("checks"),
   section("nodes", "Nodes", eachNetwork(nodeTimelines), h("p"), part("nodes")), files(), part("foot"));
 width = chart.clientWidth || width;
+isFollowing = data.progress === "live";
 refresh();
-showCause();
-if (data.progress === "live") follow();
+if (!restoreView()) showCause();
+followAddress();
+if (isFollowing) {
+  deferUpdatesWhilePressed();
+  follow();
+}

@@ -2,6 +2,8 @@
 
 const VERDICTS = ["safety-violated", "liveness-failed", "expectation-failed", "infrastructure", "interrupted", "inconclusive", "passed"];
 function verdict() {
+  // With several networks, each also has its own verdict.
+  if (page.outcome?.label && !networkName) return [page.outcome.label, page.outcome.is_met ? "good" : "bad"];
   const confirmed = report.findings.filter((finding) => finding.code !== "run/incomplete");
   if (data.progress === "finished") return [spaced(report.verdict), severity(report.verdict)];
   const soFar = confirmed.length ? `, so far ${spaced(confirmed[0].class)}` : "";
@@ -19,15 +21,28 @@ function summary() {
   const first = report.findings[0];
   if (first) {
     const more = report.findings.length - 1;
-    return [h("a", { href: `#${scopedId("finding-0")}` }, capitalize(data.titles[first.code] ?? first.code)), ` ${findingLocation(first)}, ${formatTime(first.since_ms)} after ready`,
+    const step = stepOf(first);
+    return [h("a", { href: `#${scopedId("finding-0")}` }, capitalize(data.titles[first.code] ?? first.code)), ` ${findingLocation(first)}`.trimEnd(), `, ${formatMoment(first.since_ms)}`, step && `, ${describeStepOf(first)}`,
       first.faults.length ? `, during ${first.faults.length === 1 ? "the fault" : "the faults"} ${formatNames(first.faults.map((id) => `“${id}”`))}` : "", more ? `; and ${count(more, "more finding")}.` : "."];
   }
   if (report.verdict === "interrupted") return "No findings; stopped because another network failed.";
   const done = report.steps.filter((step) => step.state === "ok").length;
   const parts = [`${done} of ${count(report.steps.length, "step")} ${data.progress === "live" ? "done" : "passed"}`];
   if (injectedFaults.length) parts.push(`${count(injectedFaults.length, "fault")}${recoverySummary()}`);
-  return `${parts.join("; ")}; no findings.`;
+  const waived = report.checks.filter((check) => check.step === undefined && check.obligations.some(({ state }) => state === "waived")).length;
+  return [`${parts.join("; ")}; no findings`, waived > 0 && data.progress !== "live" && ["; ", h("a", { href: `#${scopedId("checks")}` }, `${count(waived, "invariant")} waived in whole or in part`)], "."];
 }
+function describeStepOf(finding) {
+  const step = stepOf(finding);
+  return `${step.index === finding.step || stepEnd(step) >= finding.since_ms ? "in" : "after"} step ${step.index + 1}`;
+}
+// Returns the lines about the whole scenario: its description, its `[outcome]` and its suite.
+function scenarioNotes() {
+  const { outcome } = page;
+  return [outcome && h("p", { id: "outcome" }, `The scenario expects ${outcome.expected}. `, outcome.mismatch ? `${capitalize(outcome.mismatch)}.` : "The run had this result."),
+    data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`)];
+}
+const suiteLink = () => page.suite && h("a", { id: "suite", href: page.suite }, "All runs of the suite");
 function head() {
   const last = data.quorum.length ? data.quorum[data.quorum.length - 1] : 0;
   const { compared, total } = report.coverage;
@@ -43,9 +58,9 @@ function head() {
   ];
   const [status, kind] = verdict();
   return h("div", {},
-    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: scopedId("verdict") }, status), networkName ? h("h2", {}, networkName) : h("h1", {}, data.scenario)),
+    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: scopedId("verdict") }, status), networkName ? h("h2", {}, networkName) : [h("h1", {}, data.scenario), suiteLink()]),
     h("p", { class: "lead" }, summary()),
-    !networkName && data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`),
+    !networkName && scenarioNotes(),
     // After a failure, the first screen is needed for its cause.
     h("div", { class: report.findings.length ? "figures" : "cards" }, cards.filter(Boolean).map(([value, name, id]) => h("div", { class: "card" }, h("b", { id: id && scopedId(id) }, value), h("span", {}, name)))));
 }
@@ -56,10 +71,10 @@ function headOfNetworks() {
     // A network that was stopped because another one failed has no findings, and does not decide the verdict.
     return [VERDICTS.indexOf(worst) + (report.findings.length || worst === "passed" ? 0 : 1.5), verdict()];
   });
-  const [status, kind] = verdicts.sort(([a], [b]) => a - b)[0][1];
+  const [status, kind] = page.outcome?.label ? verdict() : verdicts.sort(([a], [b]) => a - b)[0][1];
   return h("div", {},
-    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: "verdict" }, status), h("h1", {}, page.scenario)),
-    data.description && h("p", { class: "soft" }, `Scenario: ${data.description}`),
+    h("div", { class: "top" }, h("span", { class: `badge ${kind}`, id: "verdict" }, status), h("h1", {}, page.scenario), suiteLink()),
+    scenarioNotes(),
     eachNetwork(() => h("div", { class: "network" }, head())));
 }
 
@@ -106,6 +121,7 @@ async function heal({ name: id, path }) {
 
 // The milliseconds before and after a finding that are selected, unless the interval of its cause is known.
 const FINDING_MARGIN = 3000;
+const findingInterval = (finding, at) => (at === 0 && data.logs.cause) || [finding.since_ms - FINDING_MARGIN, finding.since_ms + FINDING_MARGIN];
 function findings() {
   const describeById = (id) => [id, ...faults.filter((fault) => fault.id === id).map(describeFault)].join(": ");
   const list = report.findings.map((finding, at) => {
@@ -113,11 +129,11 @@ function findings() {
       // An infrastructure error has no expected state, only a message.
       finding.expected && ["expected", finding.expected], [finding.expected ? "observed" : "error", finding.observed],
       finding.excuse && ["excuse", `${finding.excuse.cause}, so ${finding.excuse.code} is not blamed on the chain`],
-      ["since", `${formatTime(finding.since_ms)} after ready`],
+      ["since", formatMoment(finding.since_ms)],
       ["active faults", finding.faults.map(describeById).join("; ") || "none"],
-      finding.step !== undefined && finding.step !== null && ["step", `${finding.step + 1}. ${report.steps.find((step) => step.index === finding.step)?.title ?? ""}`],
+      stepOf(finding) && ["step", `${describeStepOf(finding)}: ${stepOf(finding).title}`],
     ].filter(Boolean);
-    const interval = (at === 0 && data.logs.cause) || [finding.since_ms - FINDING_MARGIN, finding.since_ms + FINDING_MARGIN];
+    const interval = findingInterval(finding, at);
     return h("div", { class: `card finding ${severity(finding.class) === "warn" ? "warn" : ""}`, id: scopedId(`finding-${at}`), tabindex: -1 },
       h("h3", {}, capitalize(data.titles[finding.code] ?? finding.code), " ", h("span", { class: "soft" }, findingLocation(finding), " ", h("code", {}, finding.code))),
       h("dl", {}, rows.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)])),
@@ -126,6 +142,6 @@ function findings() {
       h("div", { class: "tools" }, h("button", { type: "button", onclick: () => showInterval(interval) }, "Show in timeline and logs")),
     );
   });
-  return list.length ? h("section", { id: scopedId("findings"), "aria-label": scopedTitle("Findings") }, list[0],
+  return list.length ? h("section", { id: scopedId("findings"), tabindex: -1, "aria-label": scopedTitle("Findings") }, list[0],
     list.length > 1 && h("details", {}, h("summary", {}, count(list.length - 1, "more finding")), list.slice(1))) : null;
 }

@@ -14,13 +14,11 @@ use trialnet_model::stored::Versioned;
 use trialnet_model::verdict::Verdict;
 
 use super::{Attempt, RunResult, Shard, Suite};
+use crate::layout::SUITE_MANIFEST;
 use crate::layout::{RunDirError, VERDICT};
 use crate::outcome::effective_verdict;
 use crate::run_dir::write_atomically;
 use crate::stored_run::{StoredRun, parse_document, read_json, read_report};
-
-/// The name of the file in the directory of a suite.
-pub const MANIFEST: &str = "suite.json";
 
 /// The content of `suite.json`.
 #[derive(Serialize, Deserialize)]
@@ -99,7 +97,7 @@ impl Suite {
             not_run: self.not_run.clone(),
         };
         let json = serde_json::to_string_pretty(&Versioned::new(&manifest))? + "\n";
-        write_atomically(&self.dir.join(MANIFEST), json.as_bytes())
+        write_atomically(&self.dir.join(SUITE_MANIFEST), json.as_bytes())
     }
 
     /// Reads the directory of a suite; `None` if it has no `suite.json`. A run whose directory cannot be read has no
@@ -108,7 +106,7 @@ impl Suite {
     /// # Errors
     /// If `suite.json` cannot be read.
     pub fn read(dir: &Path) -> Result<Option<Self>, RunDirError> {
-        let Some(manifest) = read_json(&dir.join(MANIFEST), parse_document::<SuiteManifest>)? else {
+        let Some(manifest) = read_json(&dir.join(SUITE_MANIFEST), parse_document::<SuiteManifest>)? else {
             return Ok(None);
         };
         let mut suite = Self {

@@ -6,7 +6,7 @@ use itertools::Itertools as _;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::{Ms, list};
 
-use super::{INDEX, RunResult, Status, Suite};
+use super::{RunResult, Status, Suite};
 use crate::exit;
 use crate::layout::JUNIT;
 use crate::run_dir::short_path;
@@ -59,7 +59,7 @@ impl Suite {
             lines.push(self.format_slowest(width));
         }
         lines.push(format!("junit   {}", dir.join(JUNIT).display()));
-        lines.push(format!("report  {}", dir.join(INDEX).display()));
+        lines.push(format!("report  {}", dir.join(crate::layout::SUITE_INDEX).display()));
         lines.join("\n")
     }
 

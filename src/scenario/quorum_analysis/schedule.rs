@@ -43,30 +43,41 @@ pub(super) fn has_known_block_time(plan: &Plan) -> bool {
 
 /// Returns the estimated times of all steps.
 pub(super) fn estimate_schedule(plan: &Plan) -> Vec<Schedule> {
-    let mut now = Ms(0);
+    // After a step of unknown length, `now` is only a lower bound.
+    let (mut now, mut is_now_known) = (Ms(0), true);
     let mut schedule = Vec::new();
     for step in &plan.steps {
         let (start, is_known) = match &step.when {
             None => (now, true),
             Some(StartCondition::After(delay)) => (now + *delay, true),
+            Some(StartCondition::Height { height, .. }) if let Some(time) = time_of_height(plan, *height) => {
+                (now.max(time), true)
+            }
             Some(_) => (now, false),
         };
-        let length = estimate_length(plan, step, start).filter(|_| is_known);
+        let length = estimate_length(plan, step, is_now_known.then_some(start)).filter(|_| is_known);
         schedule.push(Schedule { start, length });
         if !step.background {
             now = start + length.unwrap_or_default();
+            is_now_known &= length.is_some();
         }
     }
     schedule
 }
 
-/// Returns how long a step takes on a healthy chain if it starts at `start`; `None` if that is unknown.
-fn estimate_length(plan: &Plan, step: &Step, start: Ms) -> Option<Ms> {
+/// Returns how long a healthy chain takes for `blocks`; `None` if that is unknown.
+fn time_of_blocks(plan: &Plan, blocks: u64) -> Option<Ms> {
+    has_known_block_time(plan).then_some((plan.network.block_time * blocks).min(plan.timeouts.run))
+}
+
+fn time_of_height(plan: &Plan, height: u64) -> Option<Ms> {
+    time_of_blocks(plan, height.saturating_sub(plan.network.initial_height?))
+}
+
+/// Returns how long a step takes on a healthy chain if it starts at `start`; `None` if either is unknown.
+fn estimate_length(plan: &Plan, step: &Step, start: Option<Ms>) -> Option<Ms> {
     let network = &plan.network;
-    let time_of = |blocks: u64| {
-        let time = (network.block_time * blocks).min(plan.timeouts.run);
-        has_known_block_time(plan).then_some(time)
-    };
+    let time_of = |blocks| time_of_blocks(plan, blocks);
     match &step.action {
         Action::Wait(time) => Some(*time),
         Action::Load(load) => load.duration,
@@ -77,10 +88,7 @@ fn estimate_length(plan: &Plan, step: &Step, start: Ms) -> Option<Ms> {
             (_, Window::For(time)) => Some(time),
             (_, Window::Now | Window::Never) => Some(Ms(0)),
             (Condition::Progress { blocks }, _) => time_of(*blocks),
-            (Condition::Height(bounds), _) => {
-                let blocks = bounds.at_least.unwrap_or(0).saturating_sub(network.initial_height?);
-                Some(time_of(blocks)?.since(start))
-            }
+            (Condition::Height(bounds), _) => Some(time_of_height(plan, bounds.at_least.unwrap_or(0))?.since(start?)),
             (Condition::Tx { .. }, _) => time_of(TX_BLOCKS),
             (Condition::Finality(Finality::Advances(_)), _) => Some(network.epoch()? * FINALITY_EPOCHS),
             _ => None,

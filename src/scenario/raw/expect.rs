@@ -24,7 +24,8 @@ tables! {
         recovery: Recovery,
         /// Checks a statistic of anything that trialnet measures, such as the slope of each node's memory.
         series: ExpectSeries,
-        /// Checks how many blocks each node is behind the height that a quorum has reached. A short form of `series`.
+        /// Checks how many blocks each node is behind the height that a quorum has reached, and has yet to catch up. A
+        /// short form of `series`.
         lag: ExpectNumber,
         /// Checks the number of peers. A short form of `series`.
         peers: ExpectNumber,

@@ -28,6 +28,10 @@ tables! {
         groups: Named<Group>,
         /// The version that nodes run, unless their group overrides it.
         version: String,
+        /// The nodes' program: a path, or a name on `PATH`. Short for the `binary` of `version` in `[versions]`.
+        binary: String,
+        /// The nodes' container image. Short for the `image` of `version` in `[versions]`.
+        image: String,
         /// Target interval between blocks, from 50ms to 60s.
         block_time: Ms,
         /// Latency in each direction of all links, from 1ms to 60s, for the whole run. With `regions`, a table such as

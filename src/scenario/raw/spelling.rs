@@ -3,81 +3,95 @@
 use trialnet_model::codes::scenario as code;
 
 use super::read::Input;
-use crate::diag::{Problem, nearest};
+use crate::diag::{Problem, list, nearest};
 
-/// Words that are often guessed, as (guesses, the key that is meant, an example of it). An entry applies only in a
-/// table that has the key.
-const GUESSES: &[(&[&str], &str, &str)] = &[
+/// The most keys that a hint lists.
+const MAX_LISTED: usize = 10;
+
+/// The keys that a hint lists for the tables that have too many, by title.
+const COMMON_KEYS: [(&str, &str); 4] = [
     (
-        &["kill_pod", "delete_pod", "pod_kill", "delete"],
-        "kill",
-        r#"kill = { nodes = "validator-1", method = "delete" }"#,
-    ),
-    (&["crash"], "kill", r#"kill = { nodes = "validator-1", for = "5s" }"#),
-    (&["wipe"], "stop", r#"stop = { nodes = "full-0", wipe = true }"#),
-    (&["latency", "slow"], "delay", r#"delay = { latency = "200ms" }"#),
-    (&["loss"], "packet_loss", "packet_loss = { percent = 10 }"),
-    (&["clock"], "clock_skew", ""),
-    (&["disk"], "disk_delay", ""),
-    (
-        &["proposal", "gov", "governance", "vote"],
-        "propose",
-        "propose.params.staking.max_validators = 150",
+        "a step",
+        "kill, stop, restart, partition, delay, heal, tx, load, upgrade, run, wait, expect",
     ),
     (
-        &["error", "rejected", "fails_with"],
-        "fails",
-        r#"fails = "insufficient funds""#,
+        "`expect`",
+        "progress, height, halt, recovery, lag, peers, log, rpc, tx, throughput",
     ),
-    (&["messages", "msg", "msgs"], "message", ""),
-    (&["sleep"], "wait", r#"wait = "5s""#),
-    (&["exec", "command"], "run", r#"run = { command = "./check.sh" }"#),
-    (&["assert", "check"], "expect", "expect.progress = { blocks = 10 }"),
     (
-        &["liveness", "blocks"],
-        "progress",
-        r#"expect.progress = { blocks = 10, within = "30s" }"#,
+        "`network`",
+        "chain, validators, groups, binary, version, block_time, config, accounts",
+    ),
+    ("`upgrade`", "to, config, nodes, strategy, height, plan"),
+];
+
+/// Words that are often guessed, and the key that is meant. An entry applies only in a table that has the key.
+const GUESSES: &[(&[&str], &str)] = &[
+    (&["kill_pod", "delete_pod", "pod_kill", "delete", "crash"], "kill"),
+    (&["wipe", "shutdown"], "stop"),
+    (&["reboot"], "restart"),
+    (&["freeze", "suspend", "hang"], "pause"),
+    (&["split"], "partition"),
+    (&["disconnect"], "isolate"),
+    (&["resume", "unpause", "reconnect", "revert", "recover", "undo"], "heal"),
+    (&["latency", "slow"], "delay"),
+    (&["loss"], "packet_loss"),
+    (&["clock"], "clock_skew"),
+    (&["disk"], "disk_delay"),
+    (&["proposal", "gov", "governance", "vote"], "propose"),
+    (&["send", "transaction", "transfer", "pay"], "tx"),
+    (&["error", "rejected", "fails_with"], "fails"),
+    (&["messages", "msg", "msgs"], "message"),
+    (&["sleep"], "wait"),
+    (&["exec", "command", "script", "shell"], "run"),
+    (&["assert", "check"], "expect"),
+    (&["liveness", "blocks"], "progress"),
+    (
+        &["catch_up", "catchup", "caught_up", "sync", "synced", "recovered"],
+        "recovery",
     ),
     (
         &["usage", "memory", "cpu", "disk", "data_size", "round", "rounds"],
         "series",
-        r#"expect.series = { name = "memory", of = "slope", at_most = "1MiB/s", for = "1m" }"#,
     ),
-    (&["statistic", "stat", "percentile"], "of", r#"of = "p99""#),
-    (&["stall"], "halt", r#"expect.halt = { for = "5s" }"#),
-    (
-        &["transactions", "tps"],
-        "throughput",
-        r#"expect.throughput = { at_least = 10, for = "10s" }` or `expect.latency = { at_most = "2s", for = "10s" }"#,
-    ),
-    (
-        &["p50", "p90", "p95", "p99"],
-        "percentile",
-        r#"expect.latency = { percentile = 95, at_most = "2s", for = "10s" }"#,
-    ),
-    (&["node", "target", "targets"], "nodes", ""),
-    (&["duration", "down"], "for", ""),
-    (&["timeout"], "within", ""),
-    (&["tps"], "rate", ""),
-    (&["delay"], "latency", ""),
-    (&["faults"], "kinds", ""),
-    (&["groups"], "sides", ""),
-    (
-        &["full", "full_nodes", "fulls", "sentries"],
-        "groups",
-        "groups.full = { count = 2 }",
-    ),
-    (&["min"], "at_least", ""),
-    (&["max"], "at_most", ""),
-    (&["is", "value", "count"], "equals", ""),
-    (&["nodes", "count", "size"], "validators", ""),
+    (&["query", "balance", "value", "http"], "rpc"),
+    (&["statistic", "stat", "percentile"], "of"),
+    (&["stall", "no_progress", "stopped"], "halt"),
+    (&["transactions", "tps"], "throughput"),
+    (&["p50", "p90", "p95", "p99"], "percentile"),
+    (&["node", "target", "targets"], "nodes"),
+    (&["duration", "down"], "for"),
+    (&["timeout"], "within"),
+    (&["tps"], "rate"),
+    (&["delay"], "latency"),
+    (&["faults"], "kinds"),
+    (&["groups"], "sides"),
+    (&["full", "full_nodes", "fulls", "sentries"], "groups"),
+    (&["min"], "at_least"),
+    (&["max"], "at_most"),
+    (&["is", "value", "count"], "equals"),
+    (&["nodes", "count", "size"], "validators"),
+];
+
+/// The keys of a step that are often written inside its action.
+const STEP_KEYS: [&str; 6] = ["id", "name", "when", "during", "continue", "background"];
+/// The keys of an action that are often written beside it.
+const ACTION_KEYS: [&str; 5] = ["nodes", "for", "within", "timeout", "pick"];
+/// The expectations that are often written without `expect`.
+const CONDITIONS: [&str; 6] = [
+    "expect.progress",
+    "expect.height",
+    "expect.halt",
+    "expect.recovery",
+    "expect.log",
+    "expect.rpc",
 ];
 
 /// The help for any other way to say that a transaction must fail.
 pub(crate) const EXPECT_REJECTION: &str =
     "to expect a rejection, give the `tx` step a part of the error: `tx.fails = \"insufficient funds\"`";
 
-/// Keys that belong elsewhere, as (title of the table, key, advice). An empty title stands for any table.
+/// Keys that belong elsewhere, as (title of the table, key, advice).
 const MISPLACED: &[(&str, &str, &str)] = &[
     (
         "a step",
@@ -103,34 +117,56 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "for",
         "a restart starts the nodes again at once: to keep them down for a time, write `stop` with the same keys",
     ),
-    (
-        "",
-        "during",
-        "`during` is a key of the step: put it on a line of its own",
-    ),
 ];
 
-/// Returns the error for a key that is not one of `known`, and the key that was probably meant.
-pub(super) fn unknown_key<'k>(entry: &Input<'_, '_>, title: &str, known: &[&'k str]) -> (Problem, Option<&'k str>) {
+/// Returns the error for a key that is not one of `known`, which are (key, documentation) pairs.
+pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static str, &str)]) -> Problem {
     let name = entry.name;
-    let problem = Problem::new(
-        code::UNKNOWN_KEY,
-        &entry.key,
-        format!("unknown key `{name}` in {title}"),
-    );
-    let problem = problem.label("unknown key");
-    let is_misplaced = |(table, key, _): &&(&str, &str, &str)| *key == name && (table.is_empty() || *table == title);
-    if let Some((.., advice)) = MISPLACED.iter().find(is_misplaced) {
-        return (problem.help(*advice), None);
+    let message = format!("unknown key `{name}` in {title}");
+    let mut problem = Problem::new(code::UNKNOWN_KEY, &entry.key, message).label("unknown key");
+    if let Some((.., advice)) = MISPLACED.iter().find(|(table, key, _)| *key == name && *table == title) {
+        return problem.help(*advice);
     }
-    let mut guesses = GUESSES.iter().filter(|(guesses, ..)| guesses.contains(&name));
-    let guessed = guesses.find_map(|(_, key, example)| Some((*known.iter().find(|known| *known == key)?, *example)));
-    let suggestion = guessed.or_else(|| Some((nearest(name, known)?, "")));
-    let all = known.join(", ");
-    let help = match suggestion {
-        Some((key, "")) => format!("did you mean `{key}`? (known: {all})"),
-        Some((key, example)) => format!("did you mean `{key}`? For example: `{example}`"),
-        None => format!("known: {all}"),
+    if title == "a step" && ACTION_KEYS.contains(&name) {
+        return problem.help(format!(
+            "`{name}` is a key of the step's action: put it inside the action's braces"
+        ));
+    }
+    let keys: Vec<&'static str> = known.iter().map(|(key, _)| *key).collect();
+    let is_action = known
+        .iter()
+        .any(|(key, _)| ["nodes", "for", "within", "timeout", "node"].contains(key));
+    if is_action && STEP_KEYS.contains(&name) {
+        return problem.help(format!("`{name}` is a key of the step: put it on a line of its own"));
+    }
+    let mut guesses = GUESSES.iter().filter(|(guesses, _)| guesses.contains(&name));
+    let guessed = guesses.find(|(_, key)| keys.contains(key)).map(|(_, key)| *key);
+    let mut conditions = CONDITIONS.into_iter().filter(|_| title == "a step");
+    let condition = conditions.find(|key| key.trim_prefix("expect.") == name.trim_prefix("expect_"));
+    let mut candidates: Vec<&str> = Vec::from_iter(guessed.or(condition).or_else(|| nearest(name, &keys)));
+    for related in find_related(name, known) {
+        if candidates.len() < 3 && !candidates.contains(&related) {
+            candidates.push(related);
+        }
+    }
+    problem.meant_key = candidates.first().copied();
+    let listed = match COMMON_KEYS.iter().find(|(table, _)| *table == title) {
+        Some((_, common)) => format!("common keys: {common}"),
+        None => format!("known: {}", list(&keys, MAX_LISTED)),
     };
-    (problem.help(help), suggestion.map(|(key, _)| key))
+    problem.help(match &candidates[..] {
+        [] => listed,
+        [only] => format!("did you mean `{only}`?"),
+        [first, others @ ..] => format!("did you mean `{first}`? See also `{}`", others.join("` and `")),
+    })
+}
+
+/// Returns the keys whose documentation has the words of `name`, unless so many have them that they say nothing.
+fn find_related(name: &str, known: &[(&'static str, &str)]) -> Vec<&'static str> {
+    let phrase = format!(" {}", name.to_lowercase().replace(['_', '-'], " "));
+    let mentions = known
+        .iter()
+        .filter(|(_, doc)| name.len() > 3 && doc.to_lowercase().contains(&phrase));
+    let related: Vec<&str> = mentions.map(|(key, _)| *key).collect();
+    if related.len() > 3 { Vec::new() } else { related }
 }

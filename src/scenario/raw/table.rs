@@ -1,6 +1,7 @@
 //! Defines tables and keyword choices, and derives their parsers and their JSON schema.
 
 use serde_json::{Map, Value, json};
+use trialnet_model::codes::scenario as code;
 
 use super::read::{Input, missing_key};
 use super::spelling::unknown_key;
@@ -9,6 +10,21 @@ use crate::diag::{Problem, Span};
 
 /// The JSON schemas of all scenario tables by table name, which become the schema's `$defs`.
 pub(crate) type Definitions = Map<String, Value>;
+
+/// The tables in whose place the value of one key may stand, as (titles, key): `run = "./check.sh"`.
+const SHORT_FORMS: [(&[&str], &str); 8] = [
+    (
+        &["`kill`", "`stop`", "`restart`", "`pause`", "`isolate`", "`start`"],
+        "nodes",
+    ),
+    (&["`run`"], "command"),
+    (&["`tx`"], "value"),
+    (&["`join`"], "id"),
+    (&["`progress`"], "blocks"),
+    (&["`height`"], "at_least"),
+    (&["`halt`"], "for"),
+    (&["`version`"], "equals"),
+];
 
 /// The definition of one key of a scenario table: its name, documentation and JSON schema.
 pub(crate) struct Field {
@@ -75,18 +91,26 @@ pub(crate) fn read_table(
     out: &mut Vec<Problem>,
     read_field: &mut dyn FnMut(&Input<'_, '_>, &mut Vec<Problem>) -> bool,
 ) -> Option<PresentKeys> {
-    let known: Vec<&str> = fields.iter().map(|field| field.key).collect();
     if !from.value.is_table() {
+        if let Some(field) = find_short_form(title, fields) {
+            let (name, mut problems) = (field.key, Vec::new());
+            read_field(&Input { name, ..from.clone() }, &mut problems);
+            if problems.iter().all(|problem| problem.code != code::WRONG_TYPE) {
+                out.append(&mut problems);
+                return Some(PresentKeys(vec![(name.to_owned(), from.key.clone())]));
+            }
+        }
         return from.wrong_type("a table", &suggest_table(from, fields), out);
     }
     let mut present = PresentKeys::default();
     let mut misspelled = Vec::new();
     for entry in from.table(title, out)? {
         present.0.push((entry.name.to_owned(), entry.key.clone()));
-        if !(known.contains(&entry.name) && read_field(&entry, out)) {
-            let (problem, meant) = unknown_key(&entry, title, &known);
+        if !(fields.iter().any(|field| field.key == entry.name) && read_field(&entry, out)) {
+            let known: Vec<_> = fields.iter().map(|field| (field.key, field.doc)).collect();
+            let problem = unknown_key(&entry, title, &known);
+            misspelled.extend(problem.meant_key);
             out.push(problem);
-            misspelled.extend(meant);
         }
     }
     let is_missing = |field: &&Field| field.required && !present.has(field.key) && !misspelled.contains(&field.key);
@@ -95,20 +119,41 @@ pub(crate) fn read_table(
     Some(present)
 }
 
+/// Returns the key whose value may stand in place of the table with this `title`.
+fn find_short_form<'f>(title: &str, fields: &'f [Field]) -> Option<&'f Field> {
+    let (_, key) = SHORT_FORMS.iter().find(|(titles, _)| titles.contains(&title))?;
+    fields.iter().find(|field| field.key == *key)
+}
+
 /// Returns advice for a value that stands in place of a table with `fields`. It quotes the value under the key that it
-/// most likely belongs to.
+/// most likely belongs to, unless the table would still be invalid.
 fn suggest_table(from: &Input<'_, '_>, fields: &[Field]) -> String {
+    let required: Vec<&Field> = fields.iter().filter(|field| field.required).collect();
     let named = |key: &str| fields.iter().find(|field| field.key == key);
-    let likely = fields.iter().find(|field| field.required);
-    let likely = likely.or_else(|| ["of", "at_least", "equals", "nodes"].into_iter().find_map(named));
-    match likely.filter(|_| !from.value.is_bool()) {
-        Some(field) => format!("replace the value with `{{ {} = {} }}`", field.key, to_json(from.value)),
-        None => format!("write `{} = {{ key = value, … }}`", from.name),
+    let likely = match required[..] {
+        [] if from.name == "upgrade" => named("to"),
+        [] => ["of", "at_least", "equals", "nodes"].into_iter().find_map(named),
+        [only] => Some(only),
+        _ => None,
+    };
+    let value = to_json(from.value);
+    let fits = |field: &&Field| {
+        let schema = (field.schema)(&mut Definitions::new()).to_string();
+        match value {
+            Value::Number(_) => schema.contains("integer") || schema.contains("number"),
+            Value::String(_) => schema.contains("string"),
+            Value::Array(_) => schema.contains("array"),
+            _ => false,
+        }
+    };
+    match likely.filter(fits) {
+        Some(field) => format!("replace the value with `{{ {} = {value} }}`", field.key),
+        None => "write its keys and their values in braces".to_owned(),
     }
 }
 
-/// Adds the schema of a table to `definitions`, and returns a reference to it.
-pub(crate) fn define_table(name: &str, doc: &str, fields: &[Field], definitions: &mut Definitions) -> Value {
+/// Adds the schema of a table to `definitions`, and returns the schema of a value that is such a table.
+pub(crate) fn define_table([name, title, doc]: [&str; 3], fields: &[Field], definitions: &mut Definitions) -> Value {
     let mut table = json!({ "type": "object", "description": doc.trim(), "additionalProperties": false });
     for field in fields {
         let property = &mut table["properties"][field.key];
@@ -123,8 +168,15 @@ pub(crate) fn define_table(name: &str, doc: &str, fields: &[Field], definitions:
     if !required.is_empty() {
         table["required"] = required.into();
     }
+    if let Some(Field { key, .. }) = find_short_form(title, fields) {
+        table["description"] = format!("{} The value of `{key}` can stand in place of the table.", doc.trim()).into();
+    }
     definitions.insert(name.to_owned(), table);
-    json!({ "$ref": format!("#/$defs/{name}") })
+    let reference = json!({ "$ref": format!("#/$defs/{name}") });
+    match find_short_form(title, fields) {
+        Some(field) => json!({ "anyOf": [reference, (field.schema)(definitions)] }),
+        None => reference,
+    }
 }
 
 /// Defines scenario tables, each as `Name "title in diagnostics" { key: Type, … }`. `key: Type = required` makes a key
@@ -188,7 +240,7 @@ macro_rules! tables {
                 }
 
                 fn schema(definitions: &mut Definitions) -> serde_json::Value {
-                    define_table(Self::NAME, Self::DOC, &Self::fields(), definitions)
+                    define_table([Self::NAME, Self::TITLE, Self::DOC], &Self::fields(), definitions)
                 }
             }
         };

@@ -100,7 +100,14 @@ impl<T: Read> Read for Vec<At<T>> {
             _ if from.name == "steps" => {
                 return from.wrong_type("a list", "start each step with `[[steps]]`, in double brackets", out);
             }
-            DeValue::Table(_) => return from.wrong_type("a list", "wrap the table in [ ]", out),
+            DeValue::Table(_) | DeValue::Boolean(_) if from.name == "heal" => {
+                let help = "write `heal = \"all\"`, or give the `id` of a fault";
+                return from.wrong_type("a string or a list", help, out);
+            }
+            DeValue::Table(_) if T::schema(&mut Definitions::new()).get("$ref").is_some() => {
+                return from.wrong_type("a list", "wrap the table in [ ]", out);
+            }
+            DeValue::Table(_) => return from.wrong_type("a list", "write the values in [ ], without keys", out),
             // It would become one argument with a space in it.
             DeValue::String(text) if from.name == "args" && text.contains(' ') => {
                 return from.wrong_type("a list", "write a list with one string per argument", out);

@@ -99,6 +99,9 @@ impl Settings {
             let names: Vec<&str> = lasting.map(|way| way.as_str()).collect();
             self.0.set(&network_path(plan, &["differing"]), names);
         }
+        // A developer's breakpoint is a hang, and must not end the session.
+        self.0.unshare(plan, "invariants");
+        self.0.set_default(&own_path(plan, &["invariants", "continue"]), true);
         self.0.unshare(plan, "prepare");
         let path = |key| own_path(plan, &["prepare", key]);
         self.0.set_default(&path("metrics"), true);

@@ -208,8 +208,20 @@ fn apply_network_keys(
     }
 }
 
-/// Reports a network without nodes, and a `validators` that [`raw::expand_validators`] has left because of a conflict.
+/// Reports a network without nodes, and a short form that has not been expanded because its long form is set too.
 fn check_node_keys(network: &At<raw::Network>, out: &mut Reporter<'_>) {
+    for (key, value) in [("binary", &network.binary), ("image", &network.image)] {
+        if let Some(at) = value.key_span() {
+            let message = format!("the network's version already has its `{key}` in `[versions]`");
+            out.report(
+                code::NO_EFFECT,
+                at,
+                message,
+                "conflicting key",
+                format!("remove `{key}`"),
+            );
+        }
+    }
     if let Some(at) = network.validators.key_span() {
         let message = "`validators` and `groups.validator.count` both set the number of validators";
         out.report(code::NO_EFFECT, at, message, "conflicting key", "remove one of them");

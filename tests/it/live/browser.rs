@@ -179,6 +179,38 @@ impl Browser {
         self.call("Input.insertText", json!({ "text": text }));
     }
 
+    /// Presses and releases the key with this name, such as `Enter` or `[`.
+    pub(crate) fn press(&mut self, key: &str, has_shift: bool) {
+        let modifiers = if has_shift { 8 } else { 0 };
+        for kind in ["rawKeyDown", "keyUp"] {
+            self.call(
+                "Input.dispatchKeyEvent",
+                json!({ "type": kind, "key": key, "modifiers": modifiers }),
+            );
+        }
+    }
+
+    /// Scrolls the page with a finger that starts on the first element that matches `selector`.
+    pub(crate) fn swipe(&mut self, selector: &str) {
+        let element = format!("document.querySelector({selector:?})");
+        self.evaluate(&format!("{element}.scrollIntoView({{ block: 'center' }})"));
+        let frame = self.evaluate(&format!("{element}.getBoundingClientRect().toJSON()"));
+        let [x, y] = ["x", "y"].map(|key| frame[key].as_f64().unwrap() + 120.0);
+        self.call("Emulation.setTouchEmulationEnabled", json!({ "enabled": true }));
+        for (kind, rise) in [("touchStart", 0.0), ("touchMove", 40.0), ("touchMove", 90.0)] {
+            let points = json!([{ "x": x, "y": y - rise }]);
+            self.call(
+                "Input.dispatchTouchEvent",
+                json!({ "type": kind, "touchPoints": points }),
+            );
+        }
+        self.call(
+            "Input.dispatchTouchEvent",
+            json!({ "type": "touchEnd", "touchPoints": [] }),
+        );
+        self.call("Emulation.setTouchEmulationEnabled", json!({ "enabled": false }));
+    }
+
     /// Returns console errors and warnings, and requests to any origin other than `origin`.
     pub(crate) fn problems(&mut self, origin: &str) -> Vec<String> {
         // A round trip collects all pending events.

@@ -126,5 +126,70 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
         browser.evaluate("'injected' in window || document.images.length > 0"),
         false
     );
+    check_clicks_and_keys(&mut browser);
+    check_shared_address(&mut browser);
+    check_phone(&mut browser);
     assert_eq!(browser.problems("file://"), Vec::<String>::new());
+}
+
+fn check_clicks_and_keys(browser: &mut Browser) {
+    browser.click("#log-clear");
+    assert_eq!(browser.evaluate("document.activeElement.id"), "log-search");
+    for (shape, name) in [(".step", "the first step"), ("[data-lane] .verified", "the fault")] {
+        browser.click(&format!("#time {shape}"));
+        let drawn = format!("document.querySelector('#time {shape}').closest('[data-interval]').dataset.interval");
+        let drawn = browser.evaluate(&format!("{drawn}.split(',').map((ms) => ms / 1000)"));
+        let (from, to) = read_interval(browser);
+        let distance = (from - drawn[0].as_f64().unwrap()).abs() + (to - drawn[1].as_f64().unwrap()).abs();
+        assert!(distance < 0.11, "{name}: {from} to {to}, drawn at {drawn}");
+    }
+    browser.drag("#time .chart", 0.7, 0.7);
+    let (from, to) = read_interval(browser);
+    assert!(to - from < 1.5, "a moment: {from} to {to}");
+
+    browser.press("0", false);
+    browser.press("[", false);
+    for _ in 0..10 {
+        browser.press("ArrowRight", true);
+    }
+    browser.press("]", false);
+    let (from, to) = read_interval(browser);
+    assert!((1.0..6.0).contains(&(to - from)), "a fifth of the run: {from} to {to}");
+    let stops = "[...document.querySelectorAll('#logs *')].filter((one) => one.tabIndex >= 0 && !one.hidden).length";
+    assert!(browser.evaluate(stops).as_u64().unwrap() < 10);
+}
+
+/// A second browser shows the same view at the address of the first.
+fn check_shared_address(browser: &mut Browser) {
+    browser.drag("#time .chart", 0.5, 0.95);
+    browser.click("#zoom-to-selection");
+    browser.click("#part-legend button");
+    browser.click("button[data-series=round]");
+    browser.evaluate(
+        "for (const [id, value] of [['log-node', 'validator-1'], ['log-level', 1]]) { \
+         const one = document.getElementById(id); one.value = value; one.dispatchEvent(new Event('change')); }",
+    );
+    browser.type_text("#log-search", "\"timed out\" Propose");
+    assert!(!read_lines(browser).is_empty());
+    browser.wait_for("location.hash.includes('Propose')", "location.hash");
+    let view = "JSON.stringify([document.querySelector('#time svg').innerHTML.replace(/<[^<]*cursor[^>]*><[^>]*>/g, ''), \
+                document.getElementById('logs').innerText, \
+                [...document.querySelectorAll('input, select, [aria-pressed]')].map((one) => [one.value, one.ariaPressed])])";
+    let mut second = Browser::start();
+    second.resize(1280, 900);
+    second.open(browser.evaluate("location.href").as_str().unwrap());
+    second.wait_for(
+        "document.querySelector('#log-lines .line') !== null",
+        "document.body.innerText",
+    );
+    assert_eq!(second.evaluate(view), browser.evaluate(view));
+}
+
+/// A finger that scrolls the page from the timeline selects nothing.
+fn check_phone(browser: &mut Browser) {
+    browser.resize(390, 800);
+    let before = read_interval(browser);
+    browser.swipe("#time .chart");
+    browser.click("h1");
+    assert_eq!(read_interval(browser), before);
 }

@@ -212,15 +212,22 @@ $ simd keys add --help
     let mut document = genesis::default_document(&job).unwrap();
     document["app_state"]["evm"] = json!({ "params": { "evm_denom": "uwasm" } });
     document["app_state"]["feemarket"] = json!({ "params": { "base_fee": "1000000000.000000000000000000" } });
-    job.files.insert("genesis/config/genesis.json".to_owned(), document.to_string().into());
+    job.files
+        .insert("genesis/config/genesis.json".to_owned(), document.to_string().into());
     let words = "test test test test test test test test test test test junk";
     let mut plan = plan_with(&[]);
-    plan.network.overrides.account_sources.insert("a".to_owned(), AccountSource::Mnemonic(words.to_owned()));
+    plan.network
+        .overrides
+        .account_sources
+        .insert("a".to_owned(), AccountSource::Mnemonic(words.to_owned()));
     plan.network.config = detect(&plan, &job).unwrap();
     assert_eq!(plan.network.config[GAS_PRICE], "2000000000uwasm");
     assert_eq!(power_reduction(&plan.network), 10_u128.pow(18));
     let address = crate::cosmos::account(&plan, &trialnet_chain::accounts::key_name("a")).address();
-    assert_eq!(hex::encode(parse_address(&address).unwrap().1), "f39fd6e51aad88f6f4ce6ab8827279cfffb92266");
+    assert_eq!(
+        hex::encode(parse_address(&address).unwrap().1),
+        "f39fd6e51aad88f6f4ce6ab8827279cfffb92266"
+    );
 }
 
 #[test]
@@ -229,5 +236,8 @@ fn an_address_of_another_chain_is_refused() {
     let address = AccountSource::Address(crate::cosmos::tx::encode_address(&[1; 20], "osmo"));
     plan.network.overrides.account_sources.insert("a".to_owned(), address);
     let error = detect(&plan, &job(false)).unwrap_err();
-    assert!(error.reason.contains("`accounts.a` has an address of `osmo`"), "{error}");
+    assert!(
+        error.reason.contains("`accounts.a` has an address of `osmo`"),
+        "{error}"
+    );
 }

@@ -17,11 +17,10 @@ pub(super) async fn find_own_run() -> Result<RunHandle, ControlError> {
     if runs.is_empty() || env::var(env::CONTROL).is_some() {
         return RunHandle::find(None).await;
     }
-    let current = std::env::current_dir().unwrap_or_default();
     let (mut own, mut others) = (Vec::new(), Vec::new());
     for run in runs {
         let directory = find_start_directory(&run).await;
-        if find_root(&directory) == find_root(&current) {
+        if is_current(&directory) {
             own.push(run);
         } else {
             others.push(format!("{} in {}", describe(&run), directory.display()));
@@ -52,6 +51,11 @@ fn describe(run: &RunHandle) -> String {
 async fn find_start_directory(run: &RunHandle) -> PathBuf {
     let directory = run.status().await.ok().and_then(|status| status.directory);
     directory.unwrap_or_else(|| run.info().run_dir.clone())
+}
+
+/// Returns whether `directory` belongs to the project of the current directory.
+pub(super) fn is_current(directory: &Path) -> bool {
+    find_root(directory) == find_root(&std::env::current_dir().unwrap_or_default())
 }
 
 /// Returns the root of the project that `directory` belongs to: that of its Git repository, or else itself.

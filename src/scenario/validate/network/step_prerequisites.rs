@@ -16,6 +16,7 @@ use trialnet_model::capability::{Need, need};
 use trialnet_model::plan::sent::Preparation;
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Action, Capability, Node};
+use trialnet_rpc::EVM;
 use trialnet_rpc::prometheus::METRICS;
 
 use super::twins::{add_twins, chaos_twin_validators, link_twins, require_key_files, twin_candidates};
@@ -138,7 +139,8 @@ pub(crate) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
         add_version(net, version);
     }
     let request = step.expect.as_ref().and_then(|expect| expect.rpc.as_ref());
-    let reads_evm = request.is_some_and(|rpc| rpc.query.request.port.as_ref().is_some_and(|port| port.value == EVM));
+    let port = request.and_then(|rpc| rpc.query.request.transport.port.as_ref());
+    let reads_evm = port.is_some_and(|port| port.value == EVM);
     if (reads_evm || step.tx.as_ref().is_some_and(|tx| tx.code.is_some()))
         && let Some(key) = net.chain.and_then(|chain| chain.info().evm_key)
     {

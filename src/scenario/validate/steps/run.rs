@@ -1,5 +1,7 @@
 //! Validates `run` steps, and provides the template variables with which steps are checked.
 
+use std::collections::BTreeMap;
+
 use trialnet_chain::definition::service::service_layout;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
@@ -14,11 +16,17 @@ use super::expect::window::validate_window;
 use super::generated::find_operation;
 use super::select::{require_started, resolve_node};
 use super::timeline::Timeline;
+use crate::diag::Problem;
 use crate::raw::{self, At, Named, OptionalKey as _};
 use crate::validate::component::check_env;
 use crate::validate::needs::require_of_network;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
+
+/// The programs that pass their arguments to a shell.
+const SHELLS: [&str; 5] = ["sh", "bash", "dash", "zsh", "ssh"];
+/// How the names of the usual environment variables begin. Any other `$` may belong to a program such as `awk`.
+const VARIABLES: [&str; 5] = ["TRIALNET_", "HOME", "PATH", "PWD", "USER"];
 
 pub(super) fn validate_run(
     ctx: &StepContext<'_>,
@@ -136,6 +144,16 @@ fn validate_command(
         let help = "end a line with `\\` to continue it; for several commands, use several steps or a script";
         return out.reject(code::TEMPLATE, &command.at, message, "not one command", help);
     }
+    if let Some(word) = find_shell_syntax(&lines.concat(), &Named::to_map(run.env.as_ref())) {
+        let message = format!("no shell runs this command, so its program gets `{word}` as it is written");
+        let help = "to use a shell, write the command as a list, `[\"sh\", \"-c\", \"COMMAND\"]`; a template such as \
+                    `{{ nodes[0].rpc }}` needs none";
+        out.warn(
+            Problem::new(code::NO_SHELL, &command.at, message)
+                .label("needs a shell")
+                .help(help),
+        );
+    }
     if matches!(place, Place::Node { .. }) {
         let check_templates = |variables: Variables, out: &mut Reporter<'_>| {
             check_env(run.env.as_ref(), &variables, out);
@@ -144,6 +162,23 @@ fn validate_command(
         ctx.require_reachable_networks(node, &command.at, check_templates, out)?;
     }
     Some(command.value.clone())
+}
+
+/// Returns the first of a command's `words` that only a shell would understand: an operator, or one with a variable that
+/// the command's environment has. `env` is the step's own part of that.
+fn find_shell_syntax<'w>(words: &'w [String], env: &BTreeMap<String, String>) -> Option<&'w str> {
+    let is_shell = |word: &String| SHELLS.contains(&word.rsplit('/').next().unwrap_or_default());
+    let has_variable = |word: &str| {
+        let mut names = word.split('$').skip(1).map(|rest| rest.trim_prefix('{'));
+        names.any(|rest| {
+            VARIABLES
+                .into_iter()
+                .chain(env.keys().map(String::as_str))
+                .any(|name| rest.starts_with(name))
+        })
+    };
+    let mut before_shell = words.iter().take_while(|word| !is_shell(word)).map(String::as_str);
+    before_shell.find(|word| ["|", "||", "&&", ">", ">>", "2>&1"].contains(word) || has_variable(word))
 }
 
 /// Returns where a command runs, and the index of its node unless that is the host or a service.

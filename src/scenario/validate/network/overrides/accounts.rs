@@ -1,9 +1,9 @@
 //! Validates `accounts`, and the amounts and addresses that a scenario gives.
 
 use trialnet_chain::Chain;
-use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_chain::accounts::{GENESIS_ALLOC, parse_wei};
 use trialnet_chain::keys::mnemonic;
+use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::AccountSource;
 

@@ -1,0 +1,56 @@
+//! Finds the session that an earlier `trialnet up` of the same scenario has started.
+
+use trialnet_control::RunHandle;
+use trialnet_control::api::{Stage, Status};
+use trialnet_model::plan::secrets;
+use trialnet_report::stored_run::StoredRun;
+use trialnet_scenario::LoadedScenario;
+use trialnet_scenario::document::{Document, network_path};
+
+use super::{UpArgs, project, state};
+use crate::error::Result;
+
+/// Returns the run of the current project that has the name, the backend and the state directory of `session`.
+/// `--owner` and `--dir` ask for a network of one's own, as each test of a suite needs.
+pub(super) async fn find(args: &UpArgs, session: &LoadedScenario) -> Result<Option<(RunHandle, Status)>> {
+    if args.owner.is_some() || args.dir.is_some() {
+        return Ok(None);
+    }
+    let state_dir = args
+        .state
+        .as_ref()
+        .map(|root| state::locate(root, session.plan.first()));
+    let state_dir = state_dir.transpose()?;
+    for run in RunHandle::list().await? {
+        let info = run.info();
+        let is_alike = info.scenario == session.plan.name() && info.backend == session.plan.backend();
+        if info.detached
+            && is_alike
+            && info.state_dirs.first() == state_dir.as_ref()
+            && let Ok(status) = run.status().await
+            && (state_dir.is_some() || status.directory.as_deref().is_some_and(project::is_current))
+        {
+            return Ok(Some((run, status)));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns whether a run still accepts steps, and was started from the same scenario and parameters as `session`.
+pub(super) fn is_unchanged(status: &Status, session: &LoadedScenario, args: &UpArgs) -> bool {
+    let Ok(stored) = StoredRun::open(&status.info.run_dir) else {
+        return false;
+    };
+    let settings = |text: &str| {
+        let mut document: Document = text.parse().ok()?;
+        document.set_seed(0);
+        for plan in session.plan.networks().iter().filter(|_| args.state.is_some()) {
+            document.remove(&network_path(plan, &["data"]));
+        }
+        document.to_string().parse::<toml::Table>().ok()
+    };
+    let running = stored.scenario_text().ok().and_then(|text| settings(&text));
+    status.state == Stage::Running
+        && args.seed.is_none_or(|seed| seed == stored.plan.seed())
+        && running.is_some_and(|running| Some(running) == settings(&secrets::current().mask_str(&session.text)))
+}
