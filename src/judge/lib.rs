@@ -200,6 +200,10 @@ impl Judge {
             Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::ServiceExited) => {
                 !may_follow_from_halt(&self.view, &entry.draft)
             }
+            // A mistyped transaction fails its own step, and harms nothing else.
+            Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::InvalidTx) => {
+                !self.view.run.plan().invariants.continue_on_failure || entry.draft.step.is_none()
+            }
             Class::Infrastructure => true,
             Class::SafetyViolated => stops_at_failure,
             Class::LivenessFailed => stops_at_failure && entry.draft.step.is_none(),

@@ -392,6 +392,9 @@ mod tests {
         let (explored, unexplored) = page.split_once("Not explored").unwrap();
         assert!(explored.contains("kill") && !explored.contains("pause") && unexplored.contains("pause"));
         assert!(page.contains("&lt;script&gt;") && !page.contains("<script>"));
+        let (_, candidates) = page.split_once("id=\"candidates\"").unwrap();
+        let (candidates, _) = candidates.split_once("</table>").unwrap();
+        assert_eq!(candidates.matches("<tr>").count(), 1 + results.candidates());
     }
 
     #[test]

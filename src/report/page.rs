@@ -66,14 +66,16 @@ pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
     let relative = |path: &PathBuf| Some(path.strip_prefix(&run.path).ok()?.to_str()?.to_owned());
     let document = Document {
         files: files.iter().filter_map(relative).collect(),
-        suite: is_in_suite(&run.path).then(|| format!("../{SUITE_INDEX}")),
+        suite: is_in_suite(&run).then(|| format!("../{SUITE_INDEX}")),
         ..Document::new(&run, networks, report.as_ref())
     };
     Ok(html(&document, run.plan.name()))
 }
 
-fn is_in_suite(run_dir: &Path) -> bool {
-    run_dir.join("..").join(SUITE_MANIFEST).is_file()
+/// Returns whether the run's parent directory is that of a suite which has selected its scenario.
+fn is_in_suite(run: &StoredRun) -> bool {
+    let manifest = std::fs::read_to_string(run.path.join("..").join(SUITE_MANIFEST));
+    manifest.is_ok_and(|manifest| manifest.contains(&json!(run.plan.name()).to_string()))
 }
 
 /// Adds the files in `directory` and its subdirectories that are not empty, sorted by name.

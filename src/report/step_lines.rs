@@ -148,7 +148,16 @@ pub(crate) fn heading(plan: &Plan, provider: Option<Provider>, ready: Option<Ms>
 pub(crate) fn label(plan: &Plan, step: &Step) -> String {
     // The reader has not chosen a default ID, and would not recognize it.
     let fault_name = |id: &String| match plan.faults().find(|(_, fault)| fault.id == *id) {
-        Some((step, fault)) if *id == format!("step-{}", step.index + 1) => format!("the {}", fault.keyword),
+        Some((step, fault)) if *id == format!("step-{}", step.index + 1) => {
+            match plan
+                .faults()
+                .filter(|(_, other)| other.keyword == fault.keyword)
+                .count()
+            {
+                1 => format!("the {}", fault.keyword),
+                _ => format!("the {} of step {}", fault.keyword, step.index + 1),
+            }
+        }
         _ => id.clone(),
     };
     match (&step.name, &step.action) {

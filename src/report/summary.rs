@@ -416,7 +416,10 @@ impl Summary<'_> {
         if is_full {
             self.push_list("usage", series_lines::highest_usage(report));
         }
-        self.push_list("memory", series_lines::memory_growth(report).take(MAX_LIST_LINES));
+        // Every process grows while it starts.
+        if report.steps.iter().any(|step| step.began_ms.is_some()) || report.verdict == Verdict::Passed {
+            self.push_list("memory", series_lines::memory_growth(report).take(MAX_LIST_LINES));
+        }
         let migrations = report.upgrades.iter().filter_map(format_migrations);
         self.push_list("migration", migrations.take(MAX_LIST_LINES));
         let released = || {
@@ -660,6 +663,23 @@ mod tests {
         let text = shown(&report, &[], BRIEF);
         let expected = "RESOURCE EXHAUSTED  the file system /data is full\n\nSAFETY VIOLATED";
         assert!(text.contains(expected), "{text}");
+    }
+
+    #[test]
+    fn each_failed_step_is_explained() {
+        let mut report = sample::violated();
+        let failure = |step: usize| Finding {
+            step: Some(step),
+            observed: format!("reason {step}"),
+            ..sample::fork()
+        };
+        report.findings = vec![failure(0), failure(1), failure(1)];
+        let text = shown(&report, &[], BRIEF);
+        let has = |part: &str| text.matches(part).count() == 1;
+        assert!(
+            has("reason 0") && has("also step  2: ") && has("reason 1") && has("1 × "),
+            "{text}"
+        );
     }
 
     #[test]

@@ -125,6 +125,46 @@ fn toml_examples_are_valid_scenarios() {
 }
 
 #[test]
+fn the_steps_in_the_table_of_the_readme_are_well_formed() {
+    let (_, text) = read_page("README.md".into());
+    let (_, rest) = text.split_once("## Common steps").unwrap();
+    let rows = rest
+        .split("\n## ")
+        .next()
+        .unwrap()
+        .lines()
+        .filter_map(|row| row.strip_suffix("` |"));
+    let steps: Vec<&str> = rows.map(|row| row.rsplit_once("| `").unwrap().1).collect();
+    assert!(steps.len() >= 20, "{steps:?}");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("step.toml");
+    for step in steps {
+        let chain = if step.contains("cosmos") || step.contains("stak") || step.contains("wasmd") {
+            "cosmos-sdk"
+        } else {
+            "cometbft"
+        };
+        let accounts = if chain == "cometbft" {
+            ""
+        } else {
+            "accounts = { alice = '9stake', bob = '9stake' }"
+        };
+        let text = format!(
+            "load.rate = 50\n[network]\nchain = '{chain}'\nvalidators = 4\ngroups.full.count = 1\n{accounts}\n[[steps]]\n{step}\n"
+        );
+        std::fs::write(&file, text).unwrap();
+        // These steps need an earlier one, or another group.
+        let needs_more = ["heal", "start", "expect.halt", "expect.recovery", "expect.tx"]
+            .iter()
+            .any(|key| step.starts_with(key));
+        match support::load_file(&file, BackendKind::Local, Some(1)) {
+            Ok(_) => {}
+            Err(error) => assert!(needs_more && !error.to_string().contains("unknown-key"), "{error}"),
+        }
+    }
+}
+
+#[test]
 fn links_and_named_scenarios_exist() {
     let link = regex::Regex::new(r"\]\((?<path>[^)#:]+)?(#(?<anchor>[^)]*))?\)").unwrap();
     let scenario = regex::Regex::new(r"[ `](scenarios/[a-z0-9/-]+\.toml)").unwrap();

@@ -204,6 +204,7 @@ fn a_browser_follows_a_run_and_heals_after_confirmation() {
     browser.wait_for(&format!("{height} > {first}"), "document.body.innerText");
     let lane = "document.querySelector('[data-lane=asleep]')?.dataset.state";
     browser.wait_for(&format!("{lane} === 'active'"), lane);
+    check_live_log(&mut browser);
     browser.click("[data-fault=asleep]");
     let dialog_open = "document.querySelector('dialog[open]') !== null";
     browser.wait_for(dialog_open, "document.body.innerText");
@@ -233,6 +234,23 @@ fn a_browser_follows_a_run_and_heals_after_confirmation() {
     assert!(printed.contains("healed manually"), "{printed}");
     let origin = &url[..url.trim_end_matches('/').rfind('/').unwrap()];
     assert_eq!(browser.problems(origin), Vec::<String>::new());
+}
+
+/// A reader who has scrolled up keeps their place and is offered the new lines, and no click is lost to an update.
+fn check_live_log(browser: &mut Browser) {
+    let list = "document.getElementById('log-lines')";
+    let text = "document.getElementById('logs').innerText";
+    browser.wait_for(&format!("{list}.scrollTop > 100"), text);
+    browser.evaluate(&format!("{list}.scrollTop = 0"));
+    browser.wait_for("!document.getElementById('log-new').hidden", text);
+    assert_eq!(browser.evaluate(&format!("{list}.scrollTop")), 0);
+    browser.click("#log-new");
+    browser.wait_for(&format!("{list}.scrollTop > 100"), text);
+    for _ in 0..6 {
+        browser.type_text("#log-search", "height");
+        browser.click("#log-clear");
+        assert_eq!(browser.evaluate("document.getElementById('log-search').value"), "");
+    }
 }
 
 /// A TCP proxy whose connections can be dropped.

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use trialnet_model::{Action, BackendKind, Keys, Kubernetes, Plan, Repeat, Resources, ScheduledFault, Targets};
-use trialnet_scenario::{Diagnostics, LoadedScenario, Options, Problem, RenderStyle, Severity};
+use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
 use trialnet_testutil::sample;
 
 use crate::support::{is_full_suite, load_file, seed};

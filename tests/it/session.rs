@@ -486,6 +486,32 @@ fn no_process_outlives_a_killed_local_supervisor() {
 
 #[test]
 #[ignore = "starts node processes"]
+fn a_session_survives_a_breakpoint_and_a_second_up() {
+    let sandbox = Sandbox::new();
+    let file = sandbox.path().join("dev.toml");
+    fs::write(
+        &file,
+        "network = { chain = 'devnode', validators = 4, block_time = '100ms' }",
+    )
+    .unwrap();
+    let up = ["up", file.to_str().unwrap()];
+    sandbox.run_ok(&up);
+    let status = sandbox.status("dev");
+    let pid = Pid::from_raw(node(&status, "validator-2")["pid"].as_i64().unwrap() as i32);
+    kill(pid, Signal::SIGSTOP).unwrap();
+    sandbox.wait_for_status("dev", |status| status["findings"][0].is_object());
+    kill(pid, Signal::SIGCONT).unwrap();
+    sandbox.run_ok(&["inject", "expect.progress = { blocks = 3, nodes = 'validator-2' }"]);
+
+    assert!(sandbox.run_ok(&up).contains("already running"));
+    assert_eq!(sandbox.status("dev")["run"], status["run"]);
+    let restarted = sandbox.run_ok(&[&up[..], &["--restart"]].concat());
+    assert!(restarted.contains("on validator-2"), "the finding is lost: {restarted}");
+    assert_ne!(sandbox.status("dev")["run"], status["run"]);
+}
+
+#[test]
+#[ignore = "starts node processes"]
 fn a_session_expires_after_its_duration() {
     let sandbox = Sandbox::new();
     let file = sandbox.path().join("short.toml");
@@ -531,7 +557,15 @@ fn a_network_outlasts_its_sessions_at_a_fixed_address() {
 
     assert!(sandbox.run_ok(&up).contains("starting a new network"));
     let mut height = wait_for_block_above(20);
+    assert!(sandbox.run_ok(&up).contains("already running"));
+    assert!(
+        sandbox
+            .run_ok(&["env"])
+            .contains(&format!("TRIALNET_RPC=http://{address}\n"))
+    );
+    write_scenario(3);
     assert!(sandbox.trialnet(&up).1.contains("another session uses it"));
+    write_scenario(2);
     for signal in [Signal::SIGKILL, Signal::SIGTERM] {
         let pid = sandbox.status("dev")["pid"].as_i64().unwrap();
         kill(Pid::from_raw(pid as i32), signal).unwrap();

@@ -66,13 +66,11 @@ fn describe_scoped_progress(view: &View, scope: &FaultScope) -> String {
         .filter_map(FaultTrack::active_until)
         .fold(view.run.now(), Ms::min);
     let duration = format_duration(until.since(from));
-    let mut text = format!("no block was committed during {names} ({duration})");
-    if faults
-        .clone()
-        .all(|tracked| tracked.commits().is_some_and(|commits| commits.blocks() > 0))
-    {
-        text += ", except blocks that preceded this step or were already in progress";
-    }
+    let has_earlier_blocks = |tracked: &FaultTrack| tracked.commits().is_some_and(|commits| commits.blocks() > 0);
+    let mut text = match faults.clone().all(has_earlier_blocks) {
+        true => format!("the only blocks during {names} ({duration}) preceded this step or were already in progress"),
+        false => format!("no block was committed during {names} ({duration})"),
+    };
     let effects = view.faults.effects(&view.run, &set, &view.nodes.absent());
     let analysis = quorum::evaluate(view.chain.net(), &effects);
     if analysis.liveness == ExpectedLiveness::MustProgress {

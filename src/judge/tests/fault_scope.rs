@@ -308,7 +308,7 @@ fn blocks_under_the_fault_that_preceded_the_step_are_mentioned() {
     let mut sim = killed_for(2000, Condition::Progress { blocks: 5 }, None);
     sim.run(600);
     let outcome = sim.expect(1, 0);
-    let note = "except blocks that preceded this step";
+    let note = "preceded this step or were already in progress";
     assert_matches!(&outcome, StepOutcome::Pending(text) if text.contains(note));
 }
 

@@ -23,8 +23,9 @@ const MAX_FAULT_LEAD: i64 = 20_000;
 const MIN_RATE_FACTOR: f64 = 3.0;
 /// …and it has this many lines in the interval.
 pub(crate) const MIN_FREQUENT_LINES: usize = 8;
-/// The usual words for a failed connection. Every fault and every probe of a link causes such messages.
-const CONNECTION_ERRORS: [&str; 8] = [
+/// The usual words for a failed connection or request. Every fault and every probe causes such messages.
+const CONNECTION_ERRORS: [&str; 9] = [
+    "module=rpc ",
     "connection reset",
     "connection refused",
     "closed network connection",

@@ -264,7 +264,7 @@ function drawNetwork(y, { named, left, right, parts, lanes }) {
     report.findings.forEach((finding, index) => {
       if (!inside(finding.since_ms, finding.since_ms)) return;
       const x = scale(finding.since_ms);
-      const caption = `${finding.code}${finding.node ? ` on ${finding.node}` : ""} at ${formatTime(finding.since_ms)}`;
+      const caption = `${finding.code}${finding.node ? ` on ${finding.node}` : ""}, ${formatMoment(finding.since_ms)}`;
       lanes.push(s("path", { class: `mark ${severity(finding.class) === "warn" ? "warn" : ""}`, d: `M${x} ${at + 12}l-6 -11h12z`, tabindex: 0, role: "button", "aria-label": caption,
         "data-interval": findingInterval(finding, index) }, title(caption)));
       // There is only space for a label if there is a single finding.

@@ -57,7 +57,8 @@ function formatTime(ms, step) {
   const minutes = Math.floor(size / 60000);
   return `${sign}${minutes}:${((size % 60000) / 1000).toFixed(digits).padStart(digits ? 3 + digits : 2, "0")}`;
 }
-const formatMoment = (ms) => data.ready ? `${formatTime(Math.abs(ms))} ${ms < 0 ? "before" : "after"} ready` : `${formatTime(ms)} after the start`;
+// Formats the time of a finding. It is rounded down, as in the terminal.
+const formatMoment = (ms) => `${formatTime(Math.floor(Math.abs(ms) / 100) * 100)} ${!data.ready ? "after the start" : ms < 0 ? "before ready" : "after ready"}`;
 const formatNumber = (number) => number.toLocaleString("en-US");
 // Formats a value of a series with three significant digits, as the terminal does.
 function formatValue(value, unit) {
@@ -112,8 +113,12 @@ const onset = (fault) => fault.verified_ms ?? fault.injected_ms ?? fault.planned
 const faultEnd = (fault) => fault.reverted_ms ?? fault.revert_verified_ms ?? data.teardown ?? data.end;
 const recovered = (fault) => fault.recovery_ms === null || fault.revert_verified_ms === null ? null : fault.revert_verified_ms + fault.recovery_ms;
 const stepEnd = (step) => step.ended_ms ?? data.teardown ?? data.end;
-// Returns the step of a finding: the one that has failed, or else the latest one that had begun.
-const stepOf = (finding) => report.steps.find((step) => step.index === finding.step) ?? report.steps.findLast((step) => step.began_ms !== null && step.began_ms <= finding.since_ms);
+// Returns the step of a finding: the one that has failed, or else the latest one that had begun. A stall counts from
+// the last block, which may precede the step of its fault.
+function stepOf(finding) {
+  const since = Math.max(finding.since_ms, ...faults.filter((fault) => finding.faults.includes(fault.id)).map((fault) => fault.planned_ms));
+  return report.steps.find((step) => step.index === finding.step) ?? report.steps.findLast((step) => step.began_ms !== null && step.began_ms <= since);
+}
 const laneEnd = (fault) => Math.max(faultEnd(fault), fault.revert_verified_ms ?? 0, recovered(fault) ?? 0);
 
 // The height at which a node without a block is drawn.

@@ -55,7 +55,7 @@ function nodeTable() {
     ["node", (node) => qualified(node.name)],
     ["role", (node) => node.role],
     ["reported version", (node) => [...new Set(node.versions.map(([, version]) => version))].join(" → ") || node.version],
-    ["height", (node) => Math.max(0, ...node.heights.map((piece) => piece[piece.length - 1]))],
+    ["highest height, with the teardown", (node) => Math.max(0, ...node.heights.map((piece) => piece[piece.length - 1]))],
     ["power", (node) => node.powers.map(([, power]) => power).join(" → ")],
     [`proposed of ${blocks}`, (node) => statistic(node, "proposed", "last")],
     [`signed of ${blocks}`, (node) => statistic(node, "signed", "last")],

@@ -48,10 +48,10 @@ function head() {
   const { compared, total } = report.coverage;
   const stall = data.longest_stall && injectedFaults.find((fault) => onset(fault) < data.longest_stall[0] + data.longest_stall[1] && faultEnd(fault) > data.longest_stall[0]);
   const cards = [
-    [String(last), "quorum height", "height"],
+    [String(last), data.progress === "live" ? "quorum height" : "last quorum height", "height"],
     [data.longest_stall ? formatDuration(data.longest_stall[1]) : "–", `longest stall${stall ? `, during ${stall.id}` : ""}`],
     // Beside a finding, this would read as if the nodes agreed.
-    !report.findings.length && [total ? `${Math.min(100, Math.floor(100 * compared / total))} %` : "–", `of heights compared between nodes (${compared} of ${total})`],
+    !report.findings.length && [total ? `${Math.min(100, Math.floor(100 * compared / total))} %` : "–", `of the heights up to the last step compared between nodes (${compared} of ${total})`],
     [String(injectedFaults.length), injectedFaults.length === 1 ? "fault" : "faults"],
     [String(report.findings.length), report.findings.length === 1 ? "finding" : "findings"],
     [formatDuration((data.teardown ?? data.end) - (data.ready ? 0 : data.start)), data.ready ? data.progress === "live" ? "since ready" : "from ready to the end" : data.progress === "live" ? "since the start; not ready yet" : "total; never ready"],
@@ -122,6 +122,11 @@ async function heal({ name: id, path }) {
 // The milliseconds before and after a finding that are selected, unless the interval of its cause is known.
 const FINDING_MARGIN = 3000;
 const findingInterval = (finding, at) => (at === 0 && data.logs.cause) || [finding.since_ms - FINDING_MARGIN, finding.since_ms + FINDING_MARGIN];
+// A finding has the figures of the moment at which it was made, and the stall may have gone on.
+function describeWholeStall(finding) {
+  const [from, length] = data.longest_stall ?? [];
+  return Math.abs(from - finding.since_ms) < 1000 && ["in all", `${formatDuration(length)} without a block; the time above ends when the limit was exceeded`];
+}
 function findings() {
   const describeById = (id) => [id, ...faults.filter((fault) => fault.id === id).map(describeFault)].join(": ");
   const list = report.findings.map((finding, at) => {
@@ -130,6 +135,7 @@ function findings() {
       finding.expected && ["expected", finding.expected], [finding.expected ? "observed" : "error", finding.observed],
       finding.excuse && ["excuse", `${finding.excuse.cause}, so ${finding.excuse.code} is not blamed on the chain`],
       ["since", formatMoment(finding.since_ms)],
+      finding.code === "liveness/stall" && describeWholeStall(finding),
       ["active faults", finding.faults.map(describeById).join("; ") || "none"],
       stepOf(finding) && ["step", `${describeStepOf(finding)}: ${stepOf(finding).title}`],
     ].filter(Boolean);

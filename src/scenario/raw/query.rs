@@ -14,8 +14,8 @@ use crate::diag::Problem;
 tables! {
     /// How a request reaches the node.
     TransportKeys "a request" {
-        /// Name of the node's port that receives the request. Default: "grpc" for a gRPC method if the node has that
-        /// port, and otherwise "rpc".
+        /// Name of the node's port that receives the request. Default: "rpc"; if the node has such a port, "grpc" for
+        /// a gRPC method, and "rest" for a path in `/cosmos/`, `/cosmwasm/` or `/ibc/`.
         port: String,
         /// HTTP path to which JSON-RPC calls are posted. Default: "/".
         path: String,

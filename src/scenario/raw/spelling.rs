@@ -9,7 +9,11 @@ use crate::diag::{Problem, list, nearest};
 const MAX_LISTED: usize = 10;
 
 /// The keys that a hint lists for the tables that have too many, by title.
-const COMMON_KEYS: [(&str, &str); 4] = [
+const COMMON_KEYS: [(&str, &str); 5] = [
+    (
+        "a group",
+        "count, role, power, version, config, start, sync, peers, args, env",
+    ),
     (
         "a step",
         "kill, stop, restart, partition, delay, heal, tx, load, upgrade, run, wait, expect",
@@ -45,7 +49,7 @@ const GUESSES: &[(&[&str], &str)] = &[
     (&["sleep"], "wait"),
     (&["exec", "command", "script", "shell"], "run"),
     (&["assert", "check"], "expect"),
-    (&["liveness", "blocks"], "progress"),
+    (&["liveness", "blocks", "healthy", "alive"], "progress"),
     (
         &["catch_up", "catchup", "caught_up", "sync", "synced", "recovered"],
         "recovery",
@@ -54,7 +58,7 @@ const GUESSES: &[(&[&str], &str)] = &[
         &["usage", "memory", "cpu", "disk", "data_size", "round", "rounds"],
         "series",
     ),
-    (&["query", "balance", "value", "http"], "rpc"),
+    (&["query", "value", "http"], "rpc"),
     (&["statistic", "stat", "percentile"], "of"),
     (&["stall", "no_progress", "stopped"], "halt"),
     (&["transactions", "tps"], "throughput"),
@@ -91,7 +95,12 @@ const CONDITIONS: [&str; 6] = [
 pub(crate) const EXPECT_REJECTION: &str =
     "to expect a rejection, give the `tx` step a part of the error: `tx.fails = \"insufficient funds\"`";
 
-/// Keys that belong elsewhere, as (title of the table, key, advice).
+const ONE_BALANCE: &str = "`expect.balances` checks the total supply; for one account, write `expect.rpc = { request = \
+    \"/cosmos/bank/v1beta1/balances/{{ accounts.bob.address }}#/balances/0/amount\", equals = 15, within = \"10s\" }`";
+const ALL_COMMITTED: &str = "a run fails by itself if the chain drops the transactions that it has accepted; to bound \
+    their rate, write `expect.throughput = { at_least = 40, for = \"10s\" }`";
+
+/// Keys that belong elsewhere, as (title of the table, key, advice). An empty key stands for any.
 const MISPLACED: &[(&str, &str, &str)] = &[
     (
         "a step",
@@ -109,6 +118,10 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "nodes",
         "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` is in `of`",
     ),
+    ("`expect`", "balance", ONE_BALANCE),
+    ("`balances`", "", ONE_BALANCE),
+    ("`expect`", "committed", ALL_COMMITTED),
+    ("`expect.tx`", "at_least", ALL_COMMITTED),
     ("`expect.tx`", "fails", EXPECT_REJECTION),
     ("`expect.tx`", "code", EXPECT_REJECTION),
     ("`expect.tx`", "error", EXPECT_REJECTION),
@@ -124,10 +137,12 @@ pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static
     let name = entry.name;
     let message = format!("unknown key `{name}` in {title}");
     let mut problem = Problem::new(code::UNKNOWN_KEY, &entry.key, message).label("unknown key");
-    if let Some((.., advice)) = MISPLACED.iter().find(|(table, key, _)| *key == name && *table == title) {
+    let is_misplaced = |(table, key, _): &&(&str, &str, &str)| *table == title && (key.is_empty() || *key == name);
+    if let Some((.., advice)) = MISPLACED.iter().find(is_misplaced) {
         return problem.help(*advice);
     }
     if title == "a step" && ACTION_KEYS.contains(&name) {
+        problem.meant_key = Some(if name == "within" { "expect.progress" } else { "kill" });
         return problem.help(format!(
             "`{name}` is a key of the step's action: put it inside the action's braces"
         ));
@@ -143,8 +158,15 @@ pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static
     let guessed = guesses.find(|(_, key)| keys.contains(key)).map(|(_, key)| *key);
     let mut conditions = CONDITIONS.into_iter().filter(|_| title == "a step");
     let condition = conditions.find(|key| key.trim_prefix("expect.") == name.trim_prefix("expect_"));
-    let mut candidates: Vec<&str> = Vec::from_iter(guessed.or(condition).or_else(|| nearest(name, &keys)));
-    for related in find_related(name, known) {
+    let part = name
+        .rsplit('_')
+        .find_map(|word| keys.iter().copied().find(|key| *key == word));
+    let mut candidates = Vec::from_iter(guessed.or(condition).or_else(|| nearest(name, &keys)).or(part));
+    // The list of a small table says more than a guess.
+    for related in find_related(name, known)
+        .into_iter()
+        .filter(|_| keys.len() > MAX_LISTED)
+    {
         if candidates.len() < 3 && !candidates.contains(&related) {
             candidates.push(related);
         }

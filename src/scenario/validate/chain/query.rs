@@ -26,6 +26,9 @@ use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
 
+/// How the paths of the Cosmos SDK's REST API begin.
+const COSMOS_REST_PATHS: [&str; 3] = ["/cosmos/", "/cosmwasm/", "/ibc/"];
+
 /// The default port of a gRPC request, on a node that has it.
 const GRPC: &str = "grpc";
 
@@ -354,9 +357,13 @@ pub(crate) fn validate_request(
     let own = &keys.transport;
     let mut request = Request::new(RPC, operation);
     if !request.is_command() {
-        let has_grpc_port = scope.layout.ports.iter().any(|port| port.name == GRPC);
-        let is_grpc = matches!(request.operation, Operation::Grpc { .. });
-        let default = At::new(&given, if is_grpc && has_grpc_port { GRPC } else { RPC }.to_owned());
+        let usual = match (&request.operation, &keys.request) {
+            (Operation::Grpc { .. }, _) => GRPC,
+            (_, Some(path)) if COSMOS_REST_PATHS.iter().any(|start| path.starts_with(start)) => "rest",
+            _ => RPC,
+        };
+        let has_usual_port = scope.layout.ports.iter().any(|port| port.name == usual);
+        let default = At::new(&given, if has_usual_port { usual } else { RPC }.to_owned());
         let port = scope.inherit(own, |keys| &keys.port).unwrap_or(&default);
         request.port = find_port(port, scope.layout, out)?;
         if let Some(tls) = scope.inherit(own, |keys| &keys.tls).and_then(|tls| tls.0.as_ref()) {
