@@ -389,7 +389,8 @@ mod tests {
             unavailable: None,
         });
         let page = results.page("base", &features, Path::new("missing"));
-        let (explored, unexplored) = page.split_once("Not explored").unwrap();
+        let (_, features) = page.split_once("<h2>Explored").unwrap();
+        let (explored, unexplored) = features.split_once("Not explored").unwrap();
         assert!(explored.contains("kill") && !explored.contains("pause") && unexplored.contains("pause"));
         assert!(page.contains("&lt;script&gt;") && !page.contains("<script>"));
         let (_, candidates) = page.split_once("id=\"candidates\"").unwrap();

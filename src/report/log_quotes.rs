@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use itertools::Itertools as _;
 use trialnet_model::Plan;
 use trialnet_model::codes::FindingCode;
+use trialnet_model::error::InfraCode;
 use trialnet_model::record::Record;
 use trialnet_model::verdict::{Class, Finding, Report};
 
@@ -13,6 +14,9 @@ use crate::logs::notable::{Cause, Message};
 use crate::logs::{LogIndex, MAX_REPORT_BYTES, node_of, notable};
 use crate::millis::ms;
 use crate::stored_run::StoredRun;
+
+/// How often a message must occur to be preferred as the cause of a stall.
+const MIN_STALL_LINES: usize = 4;
 
 /// The log lines about a run's most severe finding.
 #[derive(Debug, Default)]
@@ -45,10 +49,14 @@ impl Quotes {
             .sources()
             .enumerate()
             .filter(|(_, source)| Some(node_of(source)) == cause.node.as_deref());
-        let may_be_cause = |message: &Message| bears_on(message, report);
+        let mut messages = notable::find(&index, &lines, &cause);
+        messages.retain(|message| bears_on(message, report));
+        // The cause of a stall recurs in each round, unless it is fatal.
+        let is_rare = |message: &Message| message.lines.len() < MIN_STALL_LINES && message.level < Level::Fatal;
+        messages.sort_by_key(|message| cause.is_stall && is_rare(message));
         Self {
             tails: files.map(tail).sorted().collect(),
-            message: notable::find(&index, &lines, &cause).into_iter().find(may_be_cause),
+            message: messages.into_iter().next(),
         }
     }
 }
@@ -58,7 +66,8 @@ pub(crate) fn is_explained_by_tail(finding: &Finding) -> bool {
     use FindingCode as Code;
     matches!(
         finding.code,
-        Code::Infra(_)
+        Code::Infra(InfraCode::ExitAtStart | InfraCode::StartTimeout | InfraCode::StartFailed | InfraCode::CrashLoop)
+            | Code::Infra(InfraCode::ServiceExited | InfraCode::ServiceNotReady | InfraCode::StopTimeout)
             | Code::LivenessExit
             | Code::LivenessRestart
             | Code::LivenessHang

@@ -471,7 +471,11 @@ impl Summary<'_> {
         if report.verdict == Verdict::Inconclusive && self.layout.lines.is_none() {
             self.push_reasons("unchecked", ObligationState::Unchecked);
         }
+        // The other findings count toward the screen, but follow all that belongs to this one.
+        let own = self.lines.len();
         self.push_other_findings();
+        let others = self.lines.split_off(own);
+        let reserved = reserved + others.len();
 
         let limit = self
             .layout
@@ -497,6 +501,7 @@ impl Summary<'_> {
                 self.lines.push(paint::dim(&line));
             }
         }
+        self.lines.extend(others);
     }
 
     /// Explains each further step that has failed, and counts the remaining findings by code, most severe first.

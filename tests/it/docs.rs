@@ -139,11 +139,12 @@ fn the_steps_in_the_table_of_the_readme_are_well_formed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("step.toml");
     for step in steps {
-        let chain = if step.contains("cosmos") || step.contains("stak") || step.contains("wasmd") {
-            "cosmos-sdk"
-        } else {
-            "cometbft"
-        };
+        let chain =
+            if step.contains("cosmos") || step.contains("stak") || step.contains("jail") || step.contains("wasmd") {
+                "cosmos-sdk"
+            } else {
+                "cometbft"
+            };
         let accounts = if chain == "cometbft" {
             ""
         } else {
@@ -154,9 +155,16 @@ fn the_steps_in_the_table_of_the_readme_are_well_formed() {
         );
         std::fs::write(&file, text).unwrap();
         // These steps need an earlier one, or another group.
-        let needs_more = ["heal", "start", "expect.halt", "expect.recovery", "expect.tx"]
-            .iter()
-            .any(|key| step.starts_with(key));
+        let needs_more = [
+            "heal",
+            "start",
+            "validators = { jailed",
+            "expect.halt",
+            "expect.recovery",
+            "expect.tx",
+        ]
+        .iter()
+        .any(|key| step.starts_with(key));
         match support::load_file(&file, BackendKind::Local, Some(1)) {
             Ok(_) => {}
             Err(error) => assert!(needs_more && !error.to_string().contains("unknown-key"), "{error}"),

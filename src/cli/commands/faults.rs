@@ -257,7 +257,7 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 24] = [
+    const NON_FAULT_KEYS: [&str; 25] = [
         "mine",
         "allow",
         "apply",

@@ -6,7 +6,7 @@ use super::read::Input;
 use crate::diag::{Problem, list, nearest};
 
 /// The most keys that a hint lists.
-const MAX_LISTED: usize = 10;
+const MAX_LISTED: usize = 13;
 
 /// The keys that a hint lists for the tables that have too many, by title.
 const COMMON_KEYS: [(&str, &str); 5] = [
@@ -97,6 +97,8 @@ pub(crate) const EXPECT_REJECTION: &str =
 
 const ONE_BALANCE: &str = "`expect.balances` checks the total supply; for one account, write `expect.rpc = { request = \
     \"/cosmos/bank/v1beta1/balances/{{ accounts.bob.address }}#/balances/0/amount\", equals = 15, within = \"10s\" }`";
+const JAILING: &str = "the step `validators = { jailed = \"validator-3\" }` waits until the chain jails a validator that \
+    is down, and `validators = { unjail = \"validator-3\" }` unjails it";
 const ALL_COMMITTED: &str = "a run fails by itself if the chain drops the transactions that it has accepted; to bound \
     their rate, write `expect.throughput = { at_least = 40, for = \"10s\" }`";
 
@@ -118,6 +120,10 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "nodes",
         "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` is in `of`",
     ),
+    ("`tx`", "unjail", JAILING),
+    ("a step", "unjail", JAILING),
+    ("a step", "jail", JAILING),
+    ("`expect`", "jailed", JAILING),
     ("`expect`", "balance", ONE_BALANCE),
     ("`balances`", "", ONE_BALANCE),
     ("`expect`", "committed", ALL_COMMITTED),

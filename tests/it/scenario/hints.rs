@@ -2,9 +2,11 @@
 
 use std::fs;
 
+use trialnet_model::BackendKind;
 use trialnet_scenario::{Diagnostics, Problem, Severity};
 
 use super::{diagnose, files, load, stem};
+use crate::support::load_file;
 
 /// The codes of text that is not even well formed.
 const MALFORMED: [&str; 5] = [
@@ -160,7 +162,7 @@ fn a_short_form_has_the_plan_of_its_long_form() {
         let text = format!(
             "[network]\nchain = 'cometbft'\nvalidators = 4\n{network}\n[[steps]]\n{step}\n[[steps]]\nwait = '1s'\n"
         );
-        let mut plan = load("short", &text, Some(7)).unwrap().plan.first().clone();
+        let mut plan = load("short", &text, Some(7)).unwrap();
         plan.steps.iter_mut().for_each(|step| step.line = 0);
         plan
     };
@@ -189,7 +191,10 @@ fn the_length_of_an_expectation_counts_from_the_height_of_an_earlier_when() {
              [[steps]]\nwhen.height = 40\nkill = {{ nodes = 'validator-3', for = '5s' }}\n\
              [[steps]]\nexpect.height = {height}\n"
         );
-        let loaded = load("when", &text, Some(7)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("when.toml");
+        fs::write(&file, text).unwrap();
+        let loaded = load_file(&file, BackendKind::Local, Some(7)).unwrap().remove(0);
         Vec::from_iter(loaded.warnings.problems().iter().map(|problem| problem.code))
     };
     assert!(warnings(45).is_empty());

@@ -43,6 +43,10 @@ pub(super) fn mismatch_draft(view: &View, mismatch: &PowerMismatch) -> DraftFind
                 .is_some_and(|node| view.exemptions().of_double_sign(node).is_some())
             {
                 observed.push_str("; if it double-signed, declare that with `expect.evidence`");
+            } else {
+                observed.push_str(
+                    "; if you mean to jail it, add the step `validators = { jailed = \"NODE\" }` after the fault",
+                );
             }
             let expected = "validators keep their power unless a step changes it";
             (InfraCode::Jailed, expected.to_owned(), observed)

@@ -19,6 +19,13 @@ pub(super) fn validate_messages(ctx: &StepContext<'_>, message: &At<Value>, out:
         return out.reject_on_chain(&message.key, "this chain does not take messages as JSON", help);
     }
     let rendered = check_template(&message.at, ctx.step_variables(None)?.render_json(message), out)?;
+    // An account prints as a table, whose keys must not reach the chain.
+    if rendered.to_string().contains("private_key") && !message.to_string().contains("private_key") {
+        let help = "name one of its fields, as in `{{ accounts.bob.address }}`, `{{ nodes[0].operator.address }}` or \
+                    `{{ nodes[0].operator.validator_address }}`";
+        let text = "the message has a whole account, with its private key";
+        return out.reject(code::TX, &message.at, text, "in this message", help);
+    }
     let is_complete = !rendered.as_str().is_some_and(|text| text.contains(PLACEHOLDER));
     if let Some(reason) = parse_messages(rendered).err().filter(|_| is_complete) {
         let help = "write `message = { \"@type\" = \"/cosmos.bank.v1beta1.MsgSend\", … }`";

@@ -258,6 +258,8 @@ pub(super) fn validate_tx(
             .as_ref()
             .and_then(|transfer| super::expect::ibc::validate_transfer(ctx, transfer, out)),
         [_] => (tx.call.as_ref()).and_then(|call| validate_contract_call(ctx, call, input, out).map(TxBody::Call)),
+        // An unknown key has been reported, and may be meant as the body.
+        [] if ctx.has_parse_error => return None,
         several => {
             let message = match several {
                 [] => "`tx` requires one of `value`, `amount`, `power`, `message`, `transfer`, `code` or `call`",

@@ -27,7 +27,7 @@ pub(super) fn detect_impossible(
             let (least, others) = (tested.lower_bound()?, ctx.plan.network.nodes.len() - 1);
             (least > others as f64).then(|| {
                 let message = format!("a node cannot have {least} peers: there are only {others} other nodes");
-                (message, "lower `at_least`".to_owned())
+                (message, format!("expect at most {others}"))
             })
         }
         Condition::Series(tested) if is_level_of(tested, BuiltinSeries::Lag) && expect.window == Window::Never => {
