@@ -180,7 +180,7 @@ impl Diagnostics {
                 .expect("writing to a string cannot fail");
             if let Some(Example { key, text: example }) = &problem.example {
                 let lines = example.replace('\n', "\n    ");
-                text += &format!("  example, from `trialnet explain {key}`:\n    {lines}\n");
+                text.extend(["  example, from `trialnet explain ", key, "`:\n    ", &lines, "\n"]);
             }
             text.push('\n');
         }

@@ -235,20 +235,8 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             old.overrides.accounts.get(name).cloned(),
         ));
     }
-    for (name, source) in &own.overrides.account_sources {
-        // The message must not show the words.
-        if old.overrides.account_sources.get(name) != Some(source) {
-            return Some(format!(
-                "the account `{name}` has another mnemonic or address in the saved state"
-            ));
-        }
-    }
-    for (name, source) in &old.overrides.account_sources {
-        if let AccountSource::Mnemonic(text) = source
-            && let Err(reason) = mnemonic::reveal(text)
-        {
-            return Some(format!("the account `{name}` needs its secret mnemonic, but {reason}"));
-        }
+    if let Some(difference) = find_account_difference(own, old) {
+        return Some(difference);
     }
     let genesis_values = |network: &Network| {
         let mut values = network.config.clone();
@@ -269,6 +257,26 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
         (name, own, Some(old)) => Some(format!("{name} is {own} here, but {old} in the saved state")),
         (name, _, None) => Some(format!("the saved state does not have {name}")),
     }
+}
+
+/// Describes an account whose key is not that of the saved network `old`, or is no longer known.
+fn find_account_difference(own: &Network, old: &Network) -> Option<String> {
+    for (name, source) in &own.overrides.account_sources {
+        // The message must not show the words.
+        if old.overrides.account_sources.get(name) != Some(source) {
+            return Some(format!(
+                "the account `{name}` has another mnemonic or address in the saved state"
+            ));
+        }
+    }
+    for (name, source) in &old.overrides.account_sources {
+        if let AccountSource::Mnemonic(text) = source
+            && let Err(reason) = mnemonic::reveal(text)
+        {
+            return Some(format!("the account `{name}` needs its secret mnemonic, but {reason}"));
+        }
+    }
+    None
 }
 
 /// Makes `plan` continue the chain of a saved state.
