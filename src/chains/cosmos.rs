@@ -298,7 +298,18 @@ impl Configuration for CosmosSdk {
         } else {
             (CONFIG_FILE, "")
         };
-        cometbft::config::check_in_file(defaults::written_file(defaults, path), prefix, key, value)
+        let check = |path, prefix, key: &str| {
+            cometbft::config::check_in_file(defaults::written_file(defaults, path), prefix, key, value)
+        };
+        check(path, prefix, key).map_err(|problem| {
+            let app_key = format!("{APP}{key}");
+            match problem.key && check(APP_FILE, APP, &app_key).is_ok() {
+                true => problem.with_help(format!(
+                    "did you mean `{app_key}`? The keys of `app.toml` begin with `{APP}`"
+                )),
+                false => problem,
+            }
+        })
     }
 
     fn check_paths(&self, plan: &Plan, own: &BTreeMap<String, Value>) -> Vec<PathError> {

@@ -35,7 +35,6 @@ const FILTERS: &[(&str, &str)] = &[
     (r"(in|since +) (\d+m )?\d+(\.\d)?[sm]", "$1 TIME"),
     (r"heights 1-\d+", "heights 1-N"),
     (r"(at height|observed +validator-1) \d+", "$1 N"),
-    (r"(?m)^( *\| ).*\n(?: *\| .*\n)*", "${1}the last lines of the log\n"),
 ];
 
 /// Runs the scenario `text`, checks its verdict and exit code, and returns the screen after each update.

@@ -21,6 +21,8 @@ use crate::network::Network;
 
 /// The interval at which a step polls each node.
 const POLL_INTERVAL: Ms = Ms(500);
+/// How long after its RPC server a node may start the others, such as the gRPC server behind a REST API.
+const SERVER_START: Ms = Ms::secs(2);
 /// The maximum size of a recorded value, in bytes of JSON.
 const MAX_VALUE: usize = 64 * 1024;
 
@@ -94,9 +96,17 @@ pub(super) fn record_kept_value(network: &Network, step: usize) {
 
 async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
     let connection = network.connection(node);
+    let began = Instant::now();
     loop {
         let sent = Instant::now();
-        let reading = Box::pin(read(&connection, source, variables)).await;
+        let reading = match Box::pin(try_read(&connection, source, variables)).await {
+            Ok(reading) => reading,
+            // HTTP's and gRPC's "unavailable" is no answer yet, like a port that is still closed.
+            Err(error @ RpcError::Refused { code: 14 | 503, .. }) if sent - began < SERVER_START.duration() => {
+                Reading::Failed(RpcFailure::Refused, error.to_string())
+            }
+            Err(error) => classify_error(&error),
+        };
         if let Some((id, value)) = kept_id(network, step).zip(reading.value()) {
             network.results.insert(id, json!({ "value": value }));
         }
@@ -133,15 +143,19 @@ async fn scrape_periodically(network: Arc<Network>, node: NodeName, connection: 
 }
 
 pub(super) async fn read(connection: &Connection, source: &ValueSource, variables: &Variables) -> Reading {
-    let reading = match source {
+    let reading = try_read(connection, source, variables).await;
+    reading.unwrap_or_else(|error| classify_error(&error))
+}
+
+async fn try_read(connection: &Connection, source: &ValueSource, variables: &Variables) -> Result<Reading, RpcError> {
+    match source {
         ValueSource::Counters(metric) => scrape(connection, metric).await.map(|page| read_series(&page, metric)),
         ValueSource::Metric(metric) => scrape(connection, metric).await.map(|page| read_metric(&page, metric)),
         ValueSource::Response(query) => {
             let response = connection.send(&query.request, variables).await;
             response.map(|response| select_value(&response, &query.pointer))
         }
-    };
-    reading.unwrap_or_else(|error| classify_error(&error))
+    }
 }
 
 /// Returns the reading for a failed request. An invalid response lacks the value; an oversized one may have it.

@@ -28,7 +28,7 @@ const TEXT_KEYS: [&str; 8] = [
     "values",
 ];
 /// The other keys below which values are templates.
-const TEMPLATE_KEYS: [&str; 20] = [
+const TEMPLATE_KEYS: [&str; 21] = [
     "apply",
     "args",
     "command",
@@ -39,6 +39,7 @@ const TEMPLATE_KEYS: [&str; 20] = [
     "inputs",
     "message",
     "metric",
+    "operations",
     "queries",
     "ready",
     "resource",

@@ -9,7 +9,11 @@ use crate::diag::{Problem, list, nearest};
 const MAX_LISTED: usize = 13;
 
 /// The keys that a hint lists for the tables that have too many, by title.
-const COMMON_KEYS: [(&str, &str); 5] = [
+const COMMON_KEYS: [(&str, &str); 6] = [
+    (
+        "`rpc`",
+        "request, params, grpc, body, headers, port, equals, at_least, at_most, matches, same, nodes, within, for",
+    ),
     (
         "a group",
         "count, role, power, version, config, start, sync, peers, args, env",
@@ -71,6 +75,7 @@ const GUESSES: &[(&[&str], &str)] = &[
     (&["faults"], "kinds"),
     (&["groups"], "sides"),
     (&["full", "full_nodes", "fulls", "sentries"], "groups"),
+    (&["validator", "type", "kind"], "role"),
     (&["min"], "at_least"),
     (&["max"], "at_most"),
     (&["is", "value", "count"], "equals"),
@@ -97,6 +102,8 @@ pub(crate) const EXPECT_REJECTION: &str =
 
 const ONE_BALANCE: &str = "`expect.balances` checks the total supply; for one account, write `expect.rpc = { request = \
     \"/cosmos/bank/v1beta1/balances/{{ accounts.bob.address }}#/balances/0/amount\", equals = 15, within = \"10s\" }`";
+const GROUP_PEERS: &str =
+    "each group lists its own peers, as in `groups.hidden = { role = \"validator\", peers = [\"group:sentry\"] }`";
 const JAILING: &str = "the step `validators = { jailed = \"validator-3\" }` waits until the chain jails a validator that \
     is down, and `validators = { unjail = \"validator-3\" }` unjails it";
 const ALL_COMMITTED: &str = "a run fails by itself if the chain drops the transactions that it has accepted; to bound \
@@ -119,6 +126,29 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "`recovery`",
         "nodes",
         "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` is in `of`",
+    ),
+    ("`network`", "peers", GROUP_PEERS),
+    ("`network`", "topology", GROUP_PEERS),
+    (
+        "`tx`",
+        "fee",
+        "trialnet pays the fee that the nodes require; `gas_price` in `[network.config]` sets its price",
+    ),
+    (
+        "`rpc`",
+        "fails",
+        "an error has no value to test; check it in a `run` step, for example with `curl`",
+    ),
+    (
+        "`halt`",
+        "nodes",
+        "a halt is that of the whole chain; for one node, write `expect.lag = { nodes = \"validator-3\", at_least = 3, \
+         within = \"30s\" }`",
+    ),
+    (
+        "`block_time`",
+        "at_least",
+        "for a lower bound, write `expect.series = { name = \"block_time\", of = \"p50\", at_least = \"1s\", for = \"10s\" }`",
     ),
     ("`tx`", "unjail", JAILING),
     ("a step", "unjail", JAILING),

@@ -49,6 +49,10 @@ fn apply_help(text: &str, problem: &Problem) -> Option<String> {
         let end = find_entry(text, key, span.end + 2)?;
         let start = text[..end.start].rfind([' ', '\n']).map_or(0, |before| before + 1);
         fixed.replace_range(start..end.end + usize::from(text[end.end..].starts_with(',')), "");
+    } else if let Some(step) = quoted_after(help, "add").filter(|_| help.contains(" before this step")) {
+        fixed.insert_str(text[..span.end].rfind("[[steps]]")?, &format!("[[steps]]\n{step}\n"));
+    } else if let Some((entry, (_, table))) = quoted_after(help, "add").zip(help.split_once("` under ")) {
+        fixed = format!("{text}\n{table}\n{entry}\n");
     } else if let Some(entry) = quoted_after(help, "add").filter(is_entry) {
         let line_end = span.end + text[span.end..].find('\n')?;
         match text[line_start..line_end].find("{ ") {

@@ -496,10 +496,13 @@ fn validate_operation(
         }
         // One of the keys may have an invalid value.
         (None, None, None) if out.has_parse_errors() => return None,
-        _ => (
+        given => (
             span,
             "a request needs exactly one of `request`, `grpc` and `command`".to_owned(),
-            "write `request = \"/status\"` for HTTP, or `request = \"getinfo\"` for JSON-RPC",
+            match given {
+                (None, None, None) => "add `request = \"/status\"` for HTTP, or `request = \"getinfo\"` for JSON-RPC",
+                _ => "keep only one of them",
+            },
         ),
     };
     out.reject(code::QUERY, given, message, "invalid request", help)

@@ -202,11 +202,12 @@ pub(super) fn resolve_ref(
 /// Returns help for a reference `id` that names no earlier step of the required kind.
 fn suggest_step(ctx: &StepContext<'_>, id: &str, expected: RefKind) -> String {
     let earlier = ctx.steps.ids.before(ctx.index).iter();
+    let is_taken = earlier.clone().any(|known| known.id == id);
     let fitting = earlier.filter(|known| expected.accepts(ctx, known));
     let ids: Vec<&str> = fitting.map(|known| known.id.as_str()).collect();
     if ids.is_empty() {
         format!("no earlier step is {}", expected.describe())
-    } else if ids.iter().all(|known| known.starts_with("step-")) {
+    } else if ids.iter().all(|known| known.starts_with("step-")) && !is_taken {
         let known = list(&ids, 6);
         format!("add `id = \"{id}\"` to the step that you mean, or use its default ID: {known}")
     } else {

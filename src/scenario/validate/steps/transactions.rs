@@ -5,6 +5,7 @@ use trialnet_chain::network::NETWORK_ID;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
+use trialnet_model::plan::inputs::OperationKind;
 use trialnet_model::series::round_to_digits;
 use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
 use trialnet_template::PLACEHOLDER;
@@ -39,7 +40,7 @@ pub(super) fn validate_load(
     raw: &At<raw::Load>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    require_transactions(ctx.net, &ctx.key, out)?;
+    require_load(ctx.net, &raw.common, &ctx.key, out)?;
     let duration = out.positive_duration(&raw.r#for);
     let rates = validate_rates(&raw.common, &ctx.key, out);
     let stages = rates.as_ref().map_or(1, Vec::len) as u64;
@@ -89,7 +90,7 @@ pub(super) fn validate_steady_load(
     raw: &At<raw::SteadyLoad>,
     out: &mut Reporter<'_>,
 ) -> Option<Load> {
-    require_transactions(ctx.net, &raw.key, out)?;
+    require_load(ctx.net, raw, &raw.key, out)?;
     if let Some(rate) = raw
         .rate
         .as_ref()
@@ -592,6 +593,17 @@ fn hex_digits(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
     let message = format!("expected 1 to {MAX_CODE_BYTES} bytes in hexadecimal");
     let help = "write `0x` followed by two hex digits per byte";
     out.reject(code::TX, &text.at, message, "invalid hex data", help)
+}
+
+/// Like [`require_transactions`], except that the operations of a definition are sent as they are written.
+fn require_load(net: &CheckedNetwork, load: &raw::SteadyLoad, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+    let definition = net.plan.network.definition.as_ref();
+    if is_generated(load)
+        && definition.is_some_and(|own| own.operations_of(OperationKind::Transaction).next().is_some())
+    {
+        return Some(());
+    }
+    require_transactions(net, span, out)
 }
 
 /// Rejects the key at `span` if trialnet cannot build transactions for the scenario's chain.
