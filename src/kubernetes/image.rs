@@ -7,6 +7,7 @@
 
 mod agent;
 mod archive;
+pub(crate) mod checksums;
 mod elf;
 mod inspect;
 mod libraries;
@@ -119,6 +120,7 @@ pub fn from_binary(program: &Path, called: Option<&str>, library_path: &str) -> 
     let file_name = path.file_name().unwrap_or_default().to_string_lossy();
     let program = format!("{BIN_DIR}/{}", called.unwrap_or(&file_name));
     build(&path, &program, |elf, files| {
+        checksums::remember(&elf.part)?;
         Ok(environment(&add_program(files, &program, &path, elf, library_path)?))
     })
 }

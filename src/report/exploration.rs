@@ -73,6 +73,15 @@ pub fn run_path(seed: u64) -> String {
     format!("runs/{seed}")
 }
 
+/// The directory, in an exploration directory, with the reports of the latest candidates whose runs are not kept.
+pub const REPORTS: &str = "reports";
+
+/// Returns the path of such a report.
+#[must_use]
+pub fn report_path(seed: u64) -> String {
+    format!("{REPORTS}/{seed}.html")
+}
+
 impl Results {
     /// Creates empty results, in which the signatures with the `known` IDs are not new.
     #[must_use]
@@ -311,10 +320,14 @@ impl Results {
                 Some(failure) if failure.blames_chain => (format!("failed: {}", failure.id), "bad"),
                 Some(failure) => (format!("not judged: {}", failure.id), "warn"),
             };
-            let report = format!("{}/{}", run_path(listed.seed), crate::page::FILE);
+            let reports = [
+                format!("{}/{}", run_path(listed.seed), crate::page::FILE),
+                report_path(listed.seed),
+            ];
+            let report = reports.into_iter().find(|path| dir.join(path).exists());
             json!({
                 "seed": listed.seed, "time": format_seconds(listed.took), "features": listed.features,
-                "result": result, "color": color, "report": dir.join(&report).exists().then_some(report),
+                "result": result, "color": color, "report": report,
             })
         };
         let variables = json!({

@@ -61,6 +61,18 @@ impl Quotes {
     }
 }
 
+/// Shortens a structured log message of more than `width` characters by the fields that precede its error.
+pub(crate) fn keep_error(text: &str, width: usize) -> String {
+    let error = text.find(" err=").or_else(|| text.find(" error="));
+    let fields = text.find('=').and_then(|equals| text[..equals].rfind(' '));
+    match fields.zip(error) {
+        Some((fields, error)) if fields < error && text.chars().count() > width => {
+            format!("{} …{}", &text[..fields], &text[error..])
+        }
+        _ => text.to_owned(),
+    }
+}
+
 /// Returns whether the last lines of a node's log bear on `finding`: the node has stopped working, or never began to.
 pub(crate) fn is_explained_by_tail(finding: &Finding) -> bool {
     use FindingCode as Code;
@@ -120,4 +132,48 @@ fn read_zero(run_dir: &Path) -> Option<i64> {
         }
     }
     Some(begun)
+}
+
+#[cfg(test)]
+mod tests {
+    use trialnet_samples::run as sample;
+
+    use super::*;
+    use crate::logs::notable::Reason;
+
+    #[test]
+    fn a_long_message_keeps_its_error() {
+        let text = "Stopping peer module=p2p peer=\"Peer{127.0.0.1 out}\" err=\"too large\"";
+        assert_eq!(keep_error(text, 40), "Stopping peer … err=\"too large\"");
+        assert_eq!(keep_error(text, 100), text);
+    }
+
+    #[test]
+    fn a_message_is_quoted_only_if_it_can_explain_the_finding() {
+        let is_quoted = |code: FindingCode, class: Class, level: Level, lines: usize| {
+            let mut report = sample::violated();
+            report.findings[0] = Finding {
+                code,
+                class,
+                node: None,
+                ..sample::fork()
+            };
+            let message = Message {
+                reason: Reason::New,
+                level,
+                text: String::new(),
+                is_about_connection: false,
+                nodes: ["validator-0".to_owned()].into(),
+                lines: (0..lines).collect(),
+                all_lines: Vec::new(),
+            };
+            bears_on(&message, &report)
+        };
+        let (stalled, unmet) = (Class::LivenessFailed, Class::ExpectationFailed);
+        assert!(is_quoted(FindingCode::LivenessStall, stalled, Level::Info, 20));
+        assert!(!is_quoted(FindingCode::LivenessStall, stalled, Level::Info, 1));
+        assert!(is_quoted(FindingCode::ExpectValidators, unmet, Level::Error, 1));
+        assert!(!is_quoted(FindingCode::ExpectValidators, unmet, Level::Info, 20));
+        assert!(!is_quoted(FindingCode::UpgradeChanges, unmet, Level::Error, 1));
+    }
 }

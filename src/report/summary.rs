@@ -12,7 +12,7 @@ use itertools::Itertools;
 use trialnet_model::definition::Definition;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::error::InfraCode;
-use trialnet_model::record::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
+use trialnet_model::record::crash::{CAUSE_LABEL, FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{FaultReport, Finding, ObligationState, Report, StepEnd, Verdict};
@@ -25,7 +25,7 @@ use self::rows::{
 };
 use crate::describe::step_result;
 use crate::layout::{PLAN, RECORDS, REPLAY, network_path};
-use crate::log_quotes::{Quotes, is_explained_by_tail};
+use crate::log_quotes::{Quotes, is_explained_by_tail, keep_error};
 use crate::outcome::check_outcome;
 use crate::run_dir::short_path;
 use crate::step_lines::{describe_overlap, label};
@@ -461,11 +461,13 @@ impl Summary<'_> {
         );
         self.push_row("since", &(from_ready(first.since_ms) + &faults), 2);
         // After a crash the log ends in a stack trace, and the finding has the cause.
-        let has_cause = first.observed.contains(CAUSE_LABEL) || first.observed.contains(FATAL_LINE_LABEL);
+        let has_cause = [CAUSE_LABEL, FATAL_LINE_LABEL, TAIL_LABEL]
+            .iter()
+            .any(|label| first.observed.contains(label));
         let blames_chain = first.class < Verdict::Infrastructure;
         let message = logs.message.as_ref().filter(|_| blames_chain && !has_cause);
         if let Some(message) = message {
-            self.push_row("logged", &message.text, 2);
+            self.push_row("logged", &keep_error(&message.text, 2 * self.text_width()), 3);
             self.push_row("", &format!("({})", message.describe()), 1);
         }
         if report.verdict == Verdict::Inconclusive && self.layout.lines.is_none() {

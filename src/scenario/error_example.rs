@@ -28,7 +28,11 @@ pub(crate) fn add_examples(mut diagnostics: Diagnostics, table: Option<&str>) ->
             Some(_) => Vec::new(),
         };
         let is_located = find_in_table(root, problem.span.start, &mut path);
-        examples.push(find_example(path, problem).filter(|_| is_located));
+        let mut example = find_example(path, problem).filter(|_| is_located);
+        if let Some((example, table)) = example.as_mut().zip(table) {
+            example.text = example.text.trim_prefix(&*format!("[[{table}]]\n")).to_owned();
+        }
+        examples.push(example);
     }
     drop(documents);
     diagnostics.set_examples(examples);

@@ -53,6 +53,11 @@ impl FilePrefix {
         self.header.as_slice().chain(rest).take(self.length)
     }
 
+    pub(super) fn read_whole_file(&self) -> impl Read + '_ {
+        let file = &self.file;
+        FileReader { file, offset: 0 }
+    }
+
     /// Returns a text that identifies the file, and changes when the file does.
     pub(super) fn version(&self) -> io::Result<String> {
         let status = self.file.metadata()?;

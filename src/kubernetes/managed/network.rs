@@ -420,7 +420,8 @@ impl Nodes for Network {
                         .await?,
                 );
             }
-            Ok(checksums)
+            let originals = trialnet_tasks::spawn_blocking(|| crate::image::checksums::of_originals(checksums)).await;
+            originals.map_err(|error| InfraError::new(InfraCode::Internal, error.to_string()))
         })
     }
 

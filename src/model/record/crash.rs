@@ -302,7 +302,11 @@ pub fn explanation(cause: Option<&str>, tail: &[String]) -> String {
         }
         (Some(cause), _) => format!("{CAUSE_LABEL}{cause}"),
         (None, []) => String::new(),
-        (None, _) => format!("{TAIL_LABEL}{}", tail[tail.len().saturating_sub(5)..].join(" | ")),
+        (None, _) => {
+            let lines = tail[tail.len().saturating_sub(5)..].join(" | ");
+            // A program may end its last message with an empty line.
+            format!("{TAIL_LABEL}{}", lines.trim_end_matches(" | "))
+        }
     }
 }
 

@@ -29,8 +29,8 @@ function summary() {
   const done = report.steps.filter((step) => step.state === "ok").length;
   const parts = [`${done} of ${count(report.steps.length, "step")} ${data.progress === "live" ? "done" : "passed"}`];
   if (injectedFaults.length) parts.push(`${count(injectedFaults.length, "fault")}${recoverySummary()}`);
-  const waived = report.checks.filter((check) => check.step === undefined && check.obligations.some(({ state }) => state === "waived")).length;
-  return [`${parts.join("; ")}; no findings`, waived > 0 && data.progress !== "live" && ["; ", h("a", { href: `#${scopedId("checks")}` }, `${count(waived, "invariant")} waived in whole or in part`)], "."];
+  const waived = report.checks.filter((check) => check.step === undefined && !check.inapplicable && check.obligations.some(({ state }) => state === "waived")).length;
+  return [`${parts.join("; ")}; no findings`, waived > 0 && data.progress !== "live" && ["; ", h("a", { href: `#${scopedId("checks")}` }, `${count(waived, "invariant")} waived`)], "."];
 }
 function describeStepOf(finding) {
   const step = stepOf(finding);

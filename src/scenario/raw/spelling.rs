@@ -104,7 +104,8 @@ const ONE_BALANCE: &str = "`expect.balances` checks the total supply; for one ac
     \"/cosmos/bank/v1beta1/balances/{{ accounts.bob.address }}#/balances/0/amount\", equals = 15, within = \"10s\" }`";
 const GROUP_PEERS: &str =
     "each group lists its own peers, as in `groups.hidden = { role = \"validator\", peers = [\"group:sentry\"] }`";
-const JAILING: &str = "the step `validators = { jailed = \"validator-3\" }` waits until the chain jails a validator that \
+const JAILING: &str = "the step `validators = { jailed = \"validator-3\" }` waits until the chain jails a \
+ validator that \
     is down, and `validators = { unjail = \"validator-3\" }` unjails it";
 const ALL_COMMITTED: &str = "a run fails by itself if the chain drops the transactions that it has accepted; to bound \
     their rate, write `expect.throughput = { at_least = 40, for = \"10s\" }`";
@@ -125,7 +126,8 @@ const MISPLACED: &[(&str, &str, &str)] = &[
     (
         "`recovery`",
         "nodes",
-        "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` is in `of`",
+        "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` \
+         is in `of`",
     ),
     ("`network`", "peers", GROUP_PEERS),
     ("`network`", "topology", GROUP_PEERS),
@@ -148,7 +150,8 @@ const MISPLACED: &[(&str, &str, &str)] = &[
     (
         "`block_time`",
         "at_least",
-        "for a lower bound, write `expect.series = { name = \"block_time\", of = \"p50\", at_least = \"1s\", for = \"10s\" }`",
+        "for a lower bound, write `expect.series = { name = \"block_time\", of = \"p50\", at_least = \"1s\", \
+         for = \"10s\" }`",
     ),
     ("`tx`", "unjail", JAILING),
     ("a step", "unjail", JAILING),

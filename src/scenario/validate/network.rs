@@ -291,7 +291,8 @@ fn validate_app(net: &CheckedNetwork, app: &At<raw::App>, out: &mut Reporter<'_>
         let uses_tcp = address.is_some_and(|address| address.starts_with("tcp://"));
         if !uses_tcp && !(app.args.iter()).any(|args| mentions_socket(out.text(&args.at))) {
             let message = "the application's `args` do not include its socket path";
-            let help = "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`; for TCP, \
+            let help = "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`; \
+             for TCP, \
                         set `config.proxy_app = \"tcp://{{ node.ip }}:26658\"`";
             out.report(code::APP, &app.key, message, "in this application", help);
         }

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::{StreamExt as _, stream};
 use tokio::sync::Notify;
 use trialnet_model::plan::explore::{CandidateResult, Entry, Failure, Reproducer};
-use trialnet_report::exploration::run_path;
+use trialnet_report::exploration::{REPORTS, report_path, run_path};
+use trialnet_report::page;
 use trialnet_tasks as tasks;
 
 use super::runner::{AdmittedCandidate, CandidateRunner};
@@ -22,6 +23,8 @@ use crate::shrink::trials::{Budget, Trials};
 const RERUNS: usize = 5;
 /// How many run directories are kept for each signature.
 const KEPT_RUNS: usize = 3;
+/// How many reports of other candidates are kept. One has up to about ten megabytes.
+const KEPT_REPORTS: usize = 50;
 /// No further failure is shrunk beside the candidates once shrinking has taken one part in this many of the time.
 const SHRINKING_SHARE: u32 = 2;
 
@@ -225,6 +228,8 @@ impl<'a> Search<'a> {
             && self.count_runs(failure) < KEPT_RUNS
         {
             self.keep_run(run_dir, result.seed);
+        } else if let Err(error) = self.keep_report(run_dir, result.seed) {
+            tracing::debug!("{error}");
         }
         // The store deletes what remains.
         drop(fs_err::remove_dir_all(run_dir));
@@ -238,6 +243,23 @@ impl<'a> Search<'a> {
             .results()
             .group(&failure.id)
             .map_or(0, |group| group.seeds.len())
+    }
+
+    /// Moves the report out of a run directory, and deletes those before the latest [`KEPT_REPORTS`].
+    fn keep_report(&self, run_dir: &Path, seed: u64) -> std::io::Result<()> {
+        let reports = self.store.dir.join(REPORTS);
+        fs_err::create_dir_all(&reports)?;
+        fs_err::rename(run_dir.join(page::FILE), self.store.dir.join(report_path(seed)))?;
+        let mut files = Vec::new();
+        for entry in fs_err::read_dir(reports)? {
+            let entry = entry?;
+            files.push((entry.metadata()?.modified()?, entry.path()));
+        }
+        files.sort();
+        for (_, path) in files.iter().rev().skip(KEPT_REPORTS) {
+            fs_err::remove_file(path)?;
+        }
+        Ok(())
     }
 
     /// Moves a run directory to its permanent path, and returns that.

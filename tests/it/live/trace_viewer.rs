@@ -126,10 +126,23 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
         browser.evaluate("'injected' in window || document.images.length > 0"),
         false
     );
+    check_whole_run_of_a_message(&mut browser);
     check_clicks_and_keys(&mut browser);
     check_shared_address(&mut browser);
     check_phone(&mut browser);
     assert_eq!(browser.problems("file://"), Vec::<String>::new());
+}
+
+/// An unusual message has as many lines in the whole run as a search finds.
+fn check_whole_run_of_a_message(browser: &mut Browser) {
+    let whole_run = "document.querySelector('#time .chart').dispatchEvent(new MouseEvent('dblclick'))";
+    browser.evaluate(&format!(
+        "[...document.querySelectorAll('.notable button')].find((one) => /Timed out.*RoundStepPropose/.test(one.textContent))\
+         .click(), {whole_run}"
+    ));
+    let of_message = read_lines(browser);
+    browser.type_text("#log-search", "\"timed out\" RoundStepPropose");
+    assert_eq!(of_message, read_lines(browser));
 }
 
 fn check_clicks_and_keys(browser: &mut Browser) {
@@ -182,6 +195,11 @@ fn check_shared_address(browser: &mut Browser) {
         "document.querySelector('#log-lines .line') !== null",
         "document.body.innerText",
     );
+    assert_eq!(second.evaluate(view), browser.evaluate(view));
+    second.open("about:blank");
+    second.wait_for("location.href === 'about:blank'", "location.href");
+    second.evaluate("history.back()");
+    second.wait_for("document.querySelector('#log-lines .line') !== null", "location.href");
     assert_eq!(second.evaluate(view), browser.evaluate(view));
 }
 
