@@ -195,7 +195,9 @@ impl Chain for CosmosSdk {
             nodes.push(variables);
         }
         Ok(ChainVariables {
-            network: json!({ "genesis": genesis, "app_defaults": app_file, "has_evm": evm::read_settings(job).is_some() }),
+            network: json!({
+                "genesis": genesis, "app_defaults": app_file, "has_evm": evm::read_settings(job).is_some(),
+            }),
             notices: overridden.into_notices(),
             nodes,
             keys: network

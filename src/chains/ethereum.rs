@@ -110,7 +110,8 @@ impl Endpoint {
         })?;
         let key = derive_key(plan, signer);
         let call = json!({
-            "from": format!("0x{}", key.address()), "to": to, "value": format!("{value:#x}"), "data": format!("0x{data}"),
+            "from": format!("0x{}", key.address()), "to": to,
+            "value": format!("{value:#x}"), "data": format!("0x{data}"),
         });
         let estimate = match self.client.quantity("eth_estimateGas", json!([call])).await {
             Ok(gas) => u64::try_from(gas).ok(),
