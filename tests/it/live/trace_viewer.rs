@@ -26,9 +26,12 @@ expect.progress = { blocks = 5, within = "60s" }
 
 const HOSTILE: &str = "</script><script>window.injected = 1</script><img src=x onerror='window.injected = 1'><!--";
 
+/// A JavaScript function that parses seconds. A time before the network was ready has a typographic minus sign.
+const SECONDS: &str = "((text) => parseFloat(text.replace('−', '-')))";
+
 /// Returns the time in seconds, the node and the text of each rendered line.
 fn read_lines(browser: &mut Browser) -> Vec<(f64, String, String)> {
-    let cells = "[...line.children].map((cell, at) => at ? cell.textContent : parseFloat(cell.textContent))";
+    let cells = format!("[...line.children].map((cell, at) => at ? cell.textContent : {SECONDS}(cell.textContent))");
     let lines = format!("[...document.querySelectorAll('#log-lines .line')].map((line) => {cells})");
     serde_json::from_value(browser.evaluate(&lines)).unwrap()
 }
@@ -37,7 +40,7 @@ fn read_lines(browser: &mut Browser) -> Vec<(f64, String, String)> {
 fn read_interval(browser: &mut Browser) -> (f64, f64) {
     let status = "document.getElementById('log-status').textContent";
     let times = browser.evaluate(&format!(
-        "{status}.match(/from (.+?) s to (.+?) s/).slice(1).map(Number)"
+        "{status}.match(/from (.+?) s to (.+?) s/).slice(1).map({SECONDS})"
     ));
     serde_json::from_value(times).unwrap()
 }
@@ -137,8 +140,8 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
 fn check_whole_run_of_a_message(browser: &mut Browser) {
     let whole_run = "document.querySelector('#time .chart').dispatchEvent(new MouseEvent('dblclick'))";
     browser.evaluate(&format!(
-        "[...document.querySelectorAll('.notable button')].find((one) => /Timed out.*RoundStepPropose/.test(one.textContent))\
-         .click(), {whole_run}"
+        "[...document.querySelectorAll('.notable button')]\
+         .find((one) => /Timed out.*RoundStepPropose/.test(one.textContent)).click(), {whole_run}"
     ));
     let of_message = read_lines(browser);
     browser.type_text("#log-search", "\"timed out\" RoundStepPropose");
@@ -148,6 +151,10 @@ fn check_whole_run_of_a_message(browser: &mut Browser) {
 fn check_clicks_and_keys(browser: &mut Browser) {
     browser.click("#log-clear");
     assert_eq!(browser.evaluate("document.activeElement.id"), "log-search");
+    assert!(
+        read_lines(browser)[0].0 < 0.0,
+        "the logs begin before the network is ready"
+    );
     for (shape, name) in [(".step", "the first step"), ("[data-lane] .verified", "the fault")] {
         browser.click(&format!("#time {shape}"));
         let drawn = format!("document.querySelector('#time {shape}').closest('[data-interval]').dataset.interval");
@@ -185,9 +192,10 @@ fn check_shared_address(browser: &mut Browser) {
     browser.type_text("#log-search", "\"timed out\" Propose");
     assert!(!read_lines(browser).is_empty());
     browser.wait_for("location.hash.includes('Propose')", "location.hash");
-    let view = "JSON.stringify([document.querySelector('#time svg').innerHTML.replace(/<[^<]*cursor[^>]*><[^>]*>/g, ''), \
-                document.getElementById('logs').innerText, \
-                [...document.querySelectorAll('input, select, [aria-pressed]')].map((one) => [one.value, one.ariaPressed])])";
+    let view = "JSON.stringify([\
+        document.querySelector('#time svg').innerHTML.replace(/<[^<]*cursor[^>]*><[^>]*>/g, ''), \
+        document.getElementById('logs').innerText, \
+        [...document.querySelectorAll('input, select, [aria-pressed]')].map((one) => [one.value, one.ariaPressed])])";
     let mut second = Browser::start();
     second.resize(1280, 900);
     second.open(browser.evaluate("location.href").as_str().unwrap());
