@@ -109,7 +109,7 @@ pub(super) struct Document {
 /// How the result of a run compares with its `[outcome]`.
 #[derive(Serialize)]
 struct OutcomeData {
-    /// The expected result, in words.
+    /// A description of the expected result.
     expected: String,
     /// The text that replaces the verdict, if that alone would mislead.
     label: Option<&'static str>,

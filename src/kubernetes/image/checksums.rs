@@ -1,10 +1,10 @@
 //! Maps the checksum of a binary in a built image, which lacks its symbols, to that of the file that users publish.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read};
+use std::io;
 use std::sync::Mutex;
 
-use sha2::{Digest as _, Sha256};
+use trialnet_agent::binary::running::checksum;
 use trialnet_model::sync::lock;
 
 use super::elf::FilePrefix;
@@ -30,9 +30,9 @@ pub(super) fn remember(part: &FilePrefix) -> io::Result<()> {
 pub(crate) fn of_originals(mut checksums: BTreeSet<String>) -> BTreeSet<String> {
     for binary in lock(&BINARIES).values_mut() {
         if binary.checksums.is_none() {
-            binary.checksums = hash(binary.part.read())
+            binary.checksums = checksum(binary.part.read())
                 .ok()
-                .zip(hash(binary.part.read_whole_file()).ok());
+                .zip(checksum(binary.part.read_whole_file()).ok());
         }
         if let Some((copy, original)) = &binary.checksums
             && checksums.remove(copy)
@@ -41,12 +41,6 @@ pub(crate) fn of_originals(mut checksums: BTreeSet<String>) -> BTreeSet<String> 
         }
     }
     checksums
-}
-
-fn hash(mut content: impl Read) -> io::Result<String> {
-    let mut sha256 = digest_io::IoWrapper(Sha256::new());
-    io::copy(&mut content, &mut sha256)?;
-    Ok(hex::encode(sha256.0.finalize()))
 }
 
 #[cfg(test)]
@@ -59,8 +53,8 @@ mod tests {
         let part = super::super::elf::open(path).unwrap().part;
         remember(&part).unwrap();
         let (copy, file) = (
-            hash(part.read()).unwrap(),
-            hash(&std::fs::read(path).unwrap()[..]).unwrap(),
+            checksum(part.read()).unwrap(),
+            checksum(&std::fs::read(path).unwrap()[..]).unwrap(),
         );
         assert_ne!(copy, file);
         assert_eq!(
