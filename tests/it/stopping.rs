@@ -206,7 +206,7 @@ fn a_deleted_state_directory_has_nothing_to_save() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn down_without_a_name_ends_only_a_network_of_its_project() {
+fn a_command_without_a_name_changes_only_a_network_of_its_project() {
     let project = Project::new();
     for directory in ["first/.git", "first/src", "second", "third"] {
         fs::create_dir_all(project.path(directory)).unwrap();
@@ -227,6 +227,16 @@ fn down_without_a_name_ends_only_a_network_of_its_project() {
     );
 
     for (directory, command, name) in [("first/src", "down", "first"), ("third", "down second", "second")] {
+        // In the second round, the other project's network is the only one.
+        for change in [
+            "inject kill.nodes='validator-0'",
+            "heal --all",
+            "exec validator-0 -- true",
+        ] {
+            let printed = capture(project.command(change).current_dir(project.path("third")), 2);
+            assert!(printed.contains("no network of this project"), "{printed}");
+        }
+        capture(project.command("heal --all").current_dir(project.path(name)), 0);
         let printed = capture(project.command(command).current_dir(project.path(directory)), 0);
         let report = printed.lines().find_map(|line| line.strip_prefix("report  ")).unwrap();
         let report = fs::canonicalize(project.path(directory).join(report)).unwrap();

@@ -14,7 +14,7 @@ const KILLED: u8 = 137;
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExecArgs {
     /// `[NAME] NODE[.COMPONENT]`: a node such as `validator-0`, or one of its processes such as `validator-0.app`. NAME
-    /// is a scenario name or run ID, needed only if several networks are running.
+    /// is a scenario name or run ID [default: the only network of this project].
     #[arg(value_name = "[NAME] NODE[.COMPONENT]", required = true, num_args = 1..=2)]
     args: Vec<String>,
 

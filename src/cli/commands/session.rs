@@ -118,7 +118,7 @@ fn parse_prepared(text: &str) -> std::result::Result<PreparedNodes, BoxError> {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InjectArgs {
     /// `[NAME] STEP`: STEP is one step in scenario syntax, such as `kill = { nodes = ["validator-0"] }`. NAME is a
-    /// scenario name or run ID, needed only if several networks are running.
+    /// scenario name or run ID [default: the only network of this project].
     #[arg(value_name = "[NAME] STEP", required = true, num_args = 1..=2)]
     args: Vec<String>,
 
@@ -137,8 +137,8 @@ pub(crate) struct InjectArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct HealArgs {
-    /// `[NAME] [ID]...`: each ID names a fault to heal. NAME is a scenario name or run ID, needed only if several
-    /// networks are running.
+    /// `[NAME] [ID]...`: each ID names a fault to heal. NAME is a scenario name or run ID [default: the only network
+    /// of this project].
     #[arg(value_name = "[NAME] [ID]")]
     args: Vec<String>,
 
@@ -168,7 +168,7 @@ pub(crate) struct DownArgs {
 /// Connects to the run that the arguments `[NAME] VALUE` select, and returns it with the value.
 pub(super) async fn find_with_value(args: &[String]) -> Result<(RunHandle, &str)> {
     let (value, name) = args.split_last().expect("clap requires one argument");
-    Ok((RunHandle::find(name.first().map(String::as_str)).await?, value))
+    Ok((project::find_run(name.first().map(String::as_str)).await?, value))
 }
 
 /// Starts a detached run without steps, and returns when its network is ready.
@@ -297,7 +297,7 @@ pub(super) async fn heal(args: &HealArgs, Context { ui, .. }: Context<'_>) -> Re
         Some((name, ids)) if args.all || runs.iter().any(|run| run.has_name(name)) => (Some(name.as_str()), ids),
         _ => (None, args.args.as_slice()),
     };
-    let run = RunHandle::find(name).await?;
+    let run = project::find_run(name).await?;
     if ids.is_empty() != args.all {
         let error = CommandError::usage("pass the IDs of the faults to heal, or --all");
         return Err(error.with_help("`trialnet status` lists the active faults"));
@@ -318,8 +318,7 @@ pub(super) async fn down(args: &DownArgs, context: Context<'_>) -> Result {
             .into_iter()
             .filter(|run| run.info().detached)
             .collect(),
-        false if args.name.is_none() => vec![project::find_own_run().await?],
-        false => vec![RunHandle::find(args.name.as_deref()).await?],
+        false => vec![project::find_run(args.name.as_deref()).await?],
     };
     let mut exit_code = exit::PASSED;
     for run in &runs {

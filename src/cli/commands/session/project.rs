@@ -1,4 +1,4 @@
-//! Selects the run that `trialnet down` ends without a name.
+//! Selects the run for a command that changes it. Without a name, that is never the run of another project.
 
 use std::path::{Path, PathBuf};
 
@@ -8,13 +8,17 @@ use trialnet_control::api::ControlError;
 use trialnet_model::env;
 use trialnet_model::error::InfraCode;
 
-/// Connects to the run that `TRIALNET_CONTROL` names, or else to the only one of the current project.
+/// Connects to the run with this `name`. Without one, connects to the run that `TRIALNET_CONTROL` names, or else to the
+/// only one of the current project.
 ///
 /// # Errors
 /// `infra/run-not-found`, which lists the runs of other projects, or `infra/run-ambiguous`.
-pub(super) async fn find_own_run() -> Result<RunHandle, ControlError> {
+pub(super) async fn find_run(name: Option<&str>) -> Result<RunHandle, ControlError> {
+    if name.is_some() || env::var(env::CONTROL).is_some() {
+        return RunHandle::find(name).await;
+    }
     let runs = RunHandle::list().await?;
-    if runs.is_empty() || env::var(env::CONTROL).is_some() {
+    if runs.is_empty() {
         return RunHandle::find(None).await;
     }
     let (mut own, mut others) = (Vec::new(), Vec::new());
@@ -30,7 +34,7 @@ pub(super) async fn find_own_run() -> Result<RunHandle, ControlError> {
         1 => Ok(own.remove(0)),
         0 => {
             let others = others.join(", ");
-            let message = format!("no network of this project is running; to end another, name it: {others}");
+            let message = format!("no network of this project is running; to use another, name it: {others}");
             Err(ControlError::new(InfraCode::RunNotFound, message))
         }
         _ => {
