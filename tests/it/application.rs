@@ -88,7 +88,8 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
     let session = Session::start(WASMD);
     let balance = |rest: &str| {
         format!(
-            "expect.rpc = {{ port = 'rest', request = '/cosmos/bank/v1beta1/balances/{ADDRESS}#/balances/0/amount'{rest} }}"
+            "expect.rpc = {{ port = 'rest', request = '/cosmos/bank/v1beta1/balances/{ADDRESS}#/balances/0/amount'\
+             {rest} }}"
         )
     };
     assert_eq!(
@@ -104,6 +105,13 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
     );
     session.pass(&balance(", equals = '{{ steps.before.value | int + 5 }}'"));
     session.fail(&balance(", equals = '{{ steps.before.value }}'"), "expect/rpc", "1005");
+    let future = "expect.rpc.request = '/block?height=1000000'\nexpect.rpc.fails";
+    session.pass(&format!("{future} = 'must be less than or equal to'"));
+    session.fail(&format!("{future} = 'is not available'"), "expect/rpc", "HTTP 500");
+    session.pass("expect.rpc = { grpc = 'cosmos.gov.v1.Query/Proposal', body.proposal_id = 9, fails = 'exist' }");
+    // The response contains this text, but is no error.
+    let success = "expect.rpc = { request = '/status#/result/node_info/moniker', fails = 'validator' }";
+    session.fail(success, "expect/rpc", r#"{"error":null}"#);
     // The payment has used a sequence number of the operator that the plan does not show.
     session.pass("validators.powers.validator-0 = 12");
 
@@ -116,7 +124,8 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
         "id = 'store'\ntx = {{ from = 'alice', message = {{ {store} }} }}"
     ));
     session.pass(&format!(
-        "expect.rpc = {{ grpc = 'cosmwasm.wasm.v1.Query/Code', body.code_id = '{{{{ steps.store.events.store_code.code_id }}}}', \
+        "expect.rpc = {{ grpc = 'cosmwasm.wasm.v1.Query/Code', \
+         body.code_id = '{{{{ steps.store.events.store_code.code_id }}}}', \
          pointer = '/code_info/creator', equals = '{ADDRESS}' }}"
     ));
 
@@ -142,7 +151,8 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
     );
     let send = "'@type' = '/cosmos.bank.v1beta1.MsgSend', to_address = '{{ accounts.bob.address }}'";
     let spend = format!(
-        "propose = {{ message = {{ {send}, amount = [{{ denom = 'stake', amount = '9' }}] }}, fails = 'insufficient funds' }}"
+        "propose = {{ message = {{ {send}, amount = [{{ denom = 'stake', amount = '9' }}] }}, \
+         fails = 'insufficient funds' }}"
     );
     assert_eq!(session.pass(&spend)["proposal_id"], 3);
 
@@ -177,7 +187,8 @@ fn an_ethereum_account_pays_and_is_rejected() {
     require_binary("geth-1.13.15");
     let session = Session::start(
         "[network]\nchain = 'ethereum-clique'\nvalidators = 1\n\
-         accounts.alice = { mnemonic = 'test test test test test test test test test test test junk', balance = '1ether' }",
+         accounts.alice.mnemonic = 'test test test test test test test test test test test junk'
+         accounts.alice.balance = '1ether'",
     );
     session.pass("tx = { from = 'alice', to = 'validator-0', amount = '2ether', fails = 'insufficient funds' }");
     session.pass("id = 'reverter'\ntx = { from = 'validator-0', code = '0x6005600c60003960056000f360006000fd' }");

@@ -21,8 +21,6 @@ use crate::network::Network;
 
 /// The interval at which a step polls each node.
 const POLL_INTERVAL: Ms = Ms(500);
-/// How long after its RPC server a node may start the others, such as the gRPC server behind a REST API.
-const SERVER_START: Ms = Ms::secs(2);
 /// The maximum size of a recorded value, in bytes of JSON.
 const MAX_VALUE: usize = 64 * 1024;
 
@@ -34,6 +32,8 @@ pub(super) enum ValueSource {
     Counters(MetricSelector),
     /// A part of the response to a request.
     Response(Box<Query>),
+    /// The text of the error with which a node answers a request.
+    Error(Box<Query>),
 }
 
 /// For an expectation on a metric or a response, polls the nodes in the background until the judge has decided it.
@@ -45,6 +45,7 @@ pub(super) fn start_polling(
 ) -> Result<(), StepFailure> {
     let mut condition = expect.condition.clone();
     let (source, test) = match &mut condition {
+        Condition::Response(query, test) if test.fails.is_some() => (ValueSource::Error(query.clone()), &mut **test),
         Condition::Response(query, test) => (ValueSource::Response(query.clone()), &mut **test),
         Condition::Series(tested) => match (tested.series.clone(), tested.statistic) {
             (Series::Metric(metric), Statistic::Increase) => (ValueSource::Counters(metric), &mut tested.test),
@@ -96,17 +97,9 @@ pub(super) fn record_kept_value(network: &Network, step: usize) {
 
 async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
     let connection = network.connection(node);
-    let began = Instant::now();
     loop {
         let sent = Instant::now();
-        let reading = match Box::pin(try_read(&connection, source, variables)).await {
-            Ok(reading) => reading,
-            // HTTP's and gRPC's "unavailable" is no answer yet, like a port that is still closed.
-            Err(error @ RpcError::Refused { code: 14 | 503, .. }) if sent - began < SERVER_START.duration() => {
-                Reading::Failed(RpcFailure::Refused, error.to_string())
-            }
-            Err(error) => classify_error(&error),
-        };
+        let reading = Box::pin(read(&connection, source, variables)).await;
         if let Some((id, value)) = kept_id(network, step).zip(reading.value()) {
             network.results.insert(id, json!({ "value": value }));
         }
@@ -155,15 +148,32 @@ async fn try_read(connection: &Connection, source: &ValueSource, variables: &Var
             let response = connection.send(&query.request, variables).await;
             response.map(|response| select_value(&response, &query.pointer))
         }
+        ValueSource::Error(query) => match connection.send(&query.request, variables).await {
+            // This is no text, so that a response never passes for an error that it quotes.
+            Ok(_) => Ok(Reading::Value(json!({ "error": null }))),
+            Err(error @ RpcError::Refused { .. }) if !is_closed_behind_gateway(&error) => {
+                Ok(Reading::Value(error.to_string().into()))
+            }
+            Err(error) => Err(error),
+        },
     }
 }
 
 /// Returns the reading for a failed request. An invalid response lacks the value; an oversized one may have it.
 fn classify_error(error: &RpcError) -> Reading {
+    if is_closed_behind_gateway(error) {
+        return Reading::Failed(RpcFailure::Refused, error.to_string());
+    }
     match error.to_failure() {
         (RpcFailure::InvalidResponse, detail) if *error != RpcError::too_large(MAX_BODY) => Reading::Missing(detail),
         (cause, detail) => Reading::Failed(cause, detail),
     }
+}
+
+/// Returns whether a REST gateway says that it cannot connect to its gRPC server, in the words of grpc-go. A Cosmos SDK
+/// node may open that server last, and its gateway connects again only after a back-off.
+fn is_closed_behind_gateway(error: &RpcError) -> bool {
+    matches!(error, RpcError::Refused { code: 503, message } if message.contains("while dialing"))
 }
 
 /// Returns the page of metrics in which a selector's series are expected.
@@ -207,6 +217,9 @@ pub(super) fn render_predicate(planned: &Predicate, variables: &Variables) -> Re
         parse_number(bound).ok_or_else(|| format!("the bound {bound} is not a number"))?;
     }
     predicate.matches.as_deref().map(compile_regex).transpose()?;
+    if predicate.fails.as_ref().is_some_and(|part| part.trim().is_empty()) {
+        return Err("`fails` is empty, so it would match any error".into());
+    }
     Ok(predicate)
 }
 
@@ -244,6 +257,15 @@ mod tests {
             render("oops").unwrap_err().to_string(),
             "the bound \"oops\" is not a number"
         );
+    }
+
+    #[test]
+    fn a_closed_port_behind_a_gateway_is_no_answer_but_any_other_unavailable_server_has_answered() {
+        let unavailable = |body: &str| classify_error(&RpcError::refused(503, body.to_owned()));
+        let closed = r#"{"code":14,"message":"connection error: desc = \"transport: Error while dialing: dial tcp"#;
+        assert_matches!(unavailable(closed), Reading::Failed(RpcFailure::Refused, _));
+        let leaderless = r#"{"code":14,"message":"etcdserver: no leader"}"#;
+        assert_matches!(unavailable(leaderless), Reading::Missing(_));
     }
 
     #[test]

@@ -39,6 +39,10 @@ pub struct Predicate {
     pub matches: Option<String>,
     /// Whether the value must be equal on all checked nodes. [`Self::test`] ignores this part.
     pub same: bool,
+    /// A part of the error with which a node must answer a request. The tested value is then the text of that error,
+    /// or an object if the request has succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fails: Option<String>,
 }
 
 /// The result of polling a node for the value of an expectation.
@@ -116,6 +120,9 @@ impl Predicate {
         if let Some(pattern) = &self.matches {
             holds &= compile_regex(pattern).ok()?.is_match(text_of(value).as_bytes());
         }
+        if let Some(part) = &self.fails {
+            holds &= value.as_str().is_some_and(|error| error.contains(part));
+        }
         Some(holds)
     }
 }
@@ -131,6 +138,7 @@ impl fmt::Display for Predicate {
             self.at_most.as_ref().map(|max| format!("at most {}", text_of(max))),
             self.matches.as_ref().map(|pattern| format!("matching /{pattern}/")),
             self.same.then(|| "equal on all nodes".to_owned()),
+            self.fails.as_ref().map(|part| format!("fails with \"{part}\"")),
         ];
         f.write_str(&parts.into_iter().flatten().join(" and "))
     }

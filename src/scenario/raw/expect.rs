@@ -234,6 +234,9 @@ tables! {
 
     /// Sends a request to each node, and checks a value in its response.
     ExpectRpc "`rpc`" {
+        /// Expects each node to answer with an error that contains this text, such as "is not available", instead of a
+        /// value. A template.
+        fails: String,
         ..query: QueryKeys,
         ..test: TestKeys,
     }

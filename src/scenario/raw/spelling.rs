@@ -137,11 +137,6 @@ const MISPLACED: &[(&str, &str, &str)] = &[
         "trialnet pays the fee that the nodes require; `gas_price` in `[network.config]` sets its price",
     ),
     (
-        "`rpc`",
-        "fails",
-        "an error has no value to test; check it in a `run` step, for example with `curl`",
-    ),
-    (
         "`halt`",
         "nodes",
         "a halt is that of the whole chain; for one node, write `expect.lag = { nodes = \"validator-3\", at_least = 3, \

@@ -13,6 +13,7 @@ use crate::validate::network::services::common_layout;
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
 use crate::validate::steps::timeline::Timeline;
+use crate::validate::steps::transactions::validate_fails;
 use crate::validate::template::check_template;
 
 /// Validates a `when.metric` on these `nodes`.
@@ -54,7 +55,21 @@ pub(super) fn expect_rpc(
         scope = scope.with_query_defaults(ctx.net);
     }
     let query = validate_query(ctx.net, &raw.query, &raw.key, scope, out);
-    let test = validate_test(ctx, &raw.test, &raw.test.predicate, out)?;
+    let mut test = validate_test(ctx, &raw.test, &raw.test.predicate, out)?;
+    if let Some(fails) = &raw.fails {
+        if test != Predicate::default() {
+            let message = "`fails` cannot be combined with a test of the value";
+            return out.reject(
+                code::BOUNDS,
+                &fails.key,
+                message,
+                "an error has no value",
+                "remove one of them",
+            );
+        }
+        check_template(&fails.at, ctx.step_variables(None)?.render(fails), out)?;
+        test.fails = Some(validate_fails(fails, out)?);
+    }
     let condition = query.map(|query| Condition::Response(query.into(), test.clone().into()));
     let expect = expect_on_nodes(ctx, timeline, condition, &raw.test.nodes, &raw.test.window, out)?;
     check_test(ctx, &expect, &test, out).map(|()| expect)
@@ -86,7 +101,7 @@ pub(crate) fn validate_predicate(
         at_least: keys.at_least.value(),
         at_most: keys.at_most.value(),
         matches: keys.matches.value(),
-        same: false,
+        ..Predicate::default()
     })
 }
 
