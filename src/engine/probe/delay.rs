@@ -123,10 +123,12 @@ fn delay_attempts(longest: Ms) -> usize {
 /// # Errors
 /// A connection was faster than its link's minimum delay.
 fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> Result<Vec<Ms>, ProbeFailure> {
+    let now: Vec<_> = now.collect();
+    let stands_out = stands_out_from_host(&now);
     let mut times = Vec::new();
     for (evidence, least) in now {
         let (from, to) = (&evidence.link.to, &evidence.link.from);
-        let conclusive = least < MIN_MEASURABLE_DELAY || baseline_beats(evidence, least);
+        let conclusive = stands_out || least < MIN_MEASURABLE_DELAY || baseline_beats(evidence, least);
         match evidence.first_byte {
             Some(time) if time < least => {
                 return Err(ProbeFailure::mismatch(format!(
@@ -138,6 +140,22 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
         }
     }
     Ok(times)
+}
+
+/// Returns whether the typical connection took its link's minimum delay longer than a busy host can explain. A
+/// connection crosses its link several times, so this shows a delay on a host that is too slow to show one crossing.
+/// It compares medians, because such a host stalls single connections for much longer.
+fn stands_out_from_host(now: &[(&LinkEvidence, Ms)]) -> bool {
+    let mut beyond_delay = Vec::new();
+    let mut baselines = Vec::new();
+    for (evidence, least) in now {
+        let (Some(time), Some(baseline)) = (evidence.first_byte, evidence.baseline) else {
+            return false;
+        };
+        beyond_delay.push(time.since(*least));
+        baselines.push(baseline);
+    }
+    median(&mut baselines) * BASELINE_FACTOR < median(&mut beyond_delay)
 }
 
 /// The accumulated latency measurements of a delay probe.
@@ -287,6 +305,18 @@ mod tests {
                 .observed,
             "a byte from b to a took 39ms, less than the requested delay of 40ms"
         );
+    }
+
+    #[test]
+    fn the_whole_handshake_shows_a_delay_on_a_busy_host() {
+        let count = |all: [(u64, u64); 3]| {
+            let all = all.map(|(time, baseline)| link_evidence(time, baseline));
+            conclusive_delays(all.iter().map(|one| (one, Ms(80)))).unwrap().len()
+        };
+        // Three crossings of 100 ms, and no baseline below a quarter of one.
+        assert_eq!(count([(360, 30), (390, 45), (420, 200)]), 3);
+        // Without a delay, the same host stalls one connection.
+        assert_eq!(count([(90, 30), (135, 45), (900, 25)]), 0);
     }
 
     fn link(from: &str, to: &str) -> LinkId {
