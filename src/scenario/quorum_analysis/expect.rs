@@ -6,7 +6,7 @@ use trialnet_model::fault::timeline::{Activity, Point};
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{
-    Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, StartCondition, Step, Targets, Window,
+    Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, Plan, StartCondition, Step, Targets, Window,
 };
 
 use super::outages::Outage;
@@ -249,14 +249,9 @@ impl<'a> Analyzer<'a> {
             since,
             awaited_fault,
         } = required;
-        // Kubernetes has `timeouts.start` to restart a node, so a longer timeout outlasts such a fault.
         let plan = self.plan;
         let ends_by_itself = |fault: &Fault| plan.auto_restarts(fault) && step.during.as_ref() != Some(&fault.id);
-        let window = match &step.action {
-            Action::Expect(expect) => Some(expect.window),
-            _ => None,
-        };
-        let waits_across = matches!(window, Some(Window::Within(limit)) if limit > plan.timeouts.start);
+        let waits_across = outlasts_restart(plan, step);
         let is_awaited = |outage: &Outage<'_>| {
             awaited_fault.is_some_and(|id| outage.is_of(id))
                 || waits_across && outage.fault().is_some_and(ends_by_itself)
@@ -307,6 +302,21 @@ impl<'a> Analyzer<'a> {
             awaited_fault: Some(of),
         };
         self.check_progress(step, required);
+    }
+}
+
+/// Returns whether `step` still has the time for its blocks if Kubernetes takes all of `timeouts.start` to restart a
+/// node.
+fn outlasts_restart(plan: &Plan, step: &Step) -> bool {
+    let Action::Expect(expect) = &step.action else {
+        return false;
+    };
+    let Window::Within(limit) = expect.window else {
+        return false;
+    };
+    match expect.condition {
+        Condition::Progress { blocks } => limit >= plan.timeouts.start + plan.network.block_time * blocks,
+        _ => limit > plan.timeouts.start,
     }
 }
 

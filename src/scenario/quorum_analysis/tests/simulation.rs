@@ -276,6 +276,15 @@ fn simulate(plan: &Plan, shares: &[f64]) -> Option<usize> {
         .map(|(step, _)| step.index)
 }
 
+#[test]
+fn a_timeout_must_leave_time_for_its_blocks_after_the_slowest_restart() {
+    for (within, is_enough) in [(21, false), (29, true)] {
+        let plan = build_plan([10; 4], &[Op::Crash([0, 1].into()), Op::Progress(9, within)]);
+        assert_eq!(simulate(&plan, &[1.0, 0.0]).is_none(), is_enough);
+        assert_eq!(analyze_plan(&plan, ConsensusModel::Bft).problems.is_empty(), is_enough);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: Some(Box::new(proptest::test_runner::FileFailurePersistence::Direct(
