@@ -124,20 +124,26 @@ impl Browser {
         self.call("Emulation.setDeviceMetricsOverride", size);
     }
 
-    /// Evaluates a JavaScript expression in the page.
+    /// Evaluates a JavaScript expression in the page. Panics if it throws.
+    #[track_caller]
     pub(crate) fn evaluate(&mut self, expression: &str) -> Value {
-        let mut result = self.call(
-            "Runtime.evaluate",
-            json!({ "expression": expression, "returnByValue": true }),
-        );
+        let mut result = self.try_evaluate(expression);
+        assert!(result["exceptionDetails"].is_null(), "{expression}: {result}");
         result["result"]["value"].take()
     }
 
-    /// Waits until `expression` is true. On timeout, panics with the value of the second expression.
+    fn try_evaluate(&mut self, expression: &str) -> Value {
+        self.call(
+            "Runtime.evaluate",
+            json!({ "expression": expression, "returnByValue": true }),
+        )
+    }
+
+    /// Waits until `expression` is true. It may throw until then. On timeout, panics with the value of `diagnostic`.
     #[track_caller]
     pub(crate) fn wait_for(&mut self, expression: &str, diagnostic: &str) {
         let deadline = Instant::now() + TIMEOUT;
-        while self.evaluate(expression) != true {
+        while self.try_evaluate(expression)["result"]["value"] != true {
             assert!(Instant::now() < deadline, "{expression}: {}", self.evaluate(diagnostic));
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -2,6 +2,7 @@
 
 use std::assert_matches;
 use std::fs;
+use std::path::Path;
 
 use super::browser::Browser;
 use super::trialnet;
@@ -26,6 +27,9 @@ expect.progress = { blocks = 5, within = "60s" }
 
 const HOSTILE: &str = "</script><script>window.injected = 1</script><img src=x onerror='window.injected = 1'><!--";
 
+/// The number of lines of a message that occurs once before the stall, and then often.
+const RETRIES: usize = 100;
+
 /// A JavaScript function that parses seconds. A time before the network was ready has a typographic minus sign.
 const SECONDS: &str = "((text) => parseFloat(text.replace('−', '-')))";
 
@@ -43,6 +47,20 @@ fn read_interval(browser: &mut Browser) -> (f64, f64) {
         "{status}.match(/from (.+?) s to (.+?) s/).slice(1).map({SECONDS})"
     ));
     serde_json::from_value(times).unwrap()
+}
+
+/// Adds the log of another node to a run directory. Each line comes with its time.
+fn add_log(run_dir: &Path, node: &str, lines: &[(i64, String)]) {
+    let times = run_dir.join("log-times.tsv");
+    let mut rows: Vec<String> = fs::read_to_string(&times).unwrap().lines().map(str::to_owned).collect();
+    let mut log = String::new();
+    for (at, line) in lines {
+        log.extend([line, "\n"]);
+        rows.push(format!("{at}\t{node}.node.log\t{}", log.len()));
+    }
+    rows.sort_by_key(|row| row.split('\t').next().unwrap().parse::<i64>().unwrap());
+    fs::write(run_dir.join(format!("logs/{node}.node.log")), log).unwrap();
+    fs::write(times, rows.join("\n") + "\n").unwrap();
 }
 
 #[test]
@@ -67,16 +85,14 @@ fn a_reader_finds_the_cause_of_a_stall_and_logs_cannot_inject_markup() {
         .last()
         .unwrap();
     fs::remove_file(run_dir.join("report.html")).unwrap();
-    let hostile_log = run_dir.join("logs/<b>.node.log");
-    fs::write(&hostile_log, format!("ERR {HOSTILE}\n")).unwrap();
-    let times = fs::read_to_string(run_dir.join("log-times.tsv")).unwrap();
-    let row = format!(
-        "{}\t<b>.node.log\t{}",
-        last_timeout.at - 2000,
-        hostile_log.metadata().unwrap().len()
-    );
-    let rows = itertools::sorted(times.lines().chain([row.as_str()])).map(|row| format!("{row}\n"));
-    fs::write(run_dir.join("log-times.tsv"), itertools::join(rows, "")).unwrap();
+    add_log(&run_dir, "<b>", &[(last_timeout.at - 2000, format!("ERR {HOSTILE}"))]);
+    // Whether a message of CometBFT is unusual depends on how often a busy host has caused it before the stall.
+    let first_line = index.lines(|_| true).next().unwrap();
+    let mut retries = vec![(first_line.at, "ERR planted retry 0".to_owned())];
+    for number in 1..RETRIES {
+        retries.push((last_timeout.at - 2000, format!("ERR planted retry {number}")));
+    }
+    add_log(&run_dir, "planted", &retries);
     assert!(
         trialnet(dir.path())
             .args(["report", "run"])
@@ -141,10 +157,11 @@ fn check_whole_run_of_a_message(browser: &mut Browser) {
     let whole_run = "document.querySelector('#time .chart').dispatchEvent(new MouseEvent('dblclick'))";
     browser.evaluate(&format!(
         "[...document.querySelectorAll('.notable button')]\
-         .find((one) => /Timed out.*RoundStepPropose/.test(one.textContent)).click(), {whole_run}"
+         .find((one) => one.textContent.includes('planted')).click(), {whole_run}"
     ));
     let of_message = read_lines(browser);
-    browser.type_text("#log-search", "\"timed out\" RoundStepPropose");
+    assert_eq!(of_message.len(), RETRIES);
+    browser.type_text("#log-search", "\"planted retry\" ERR");
     assert_eq!(of_message, read_lines(browser));
 }
 
@@ -174,7 +191,14 @@ fn check_clicks_and_keys(browser: &mut Browser) {
     }
     browser.press("]", false);
     let (from, to) = read_interval(browser);
-    assert!((1.0..6.0).contains(&(to - from)), "a fifth of the run: {from} to {to}");
+    browser.drag("#time .chart", 0.5, 0.7);
+    let dragged = read_interval(browser);
+    // The chart's width includes its labels.
+    let ratio = (to - from) / (dragged.1 - dragged.0);
+    assert!(
+        (0.7..1.1).contains(&ratio),
+        "a fifth of the run: {from} to {to}, {dragged:?}"
+    );
     let stops = "[...document.querySelectorAll('#logs *')].filter((one) => one.tabIndex >= 0 && !one.hidden).length";
     assert!(browser.evaluate(stops).as_u64().unwrap() < 10);
 }
