@@ -94,6 +94,13 @@ impl Browser {
     }
 
     fn call(&mut self, method: &str, params: Value) -> Value {
+        let mut response = self.request(method, params);
+        assert!(response["error"].is_null(), "{method}: {response}");
+        response["result"].take()
+    }
+
+    /// Returns the response to a request, which has a `result` or an `error`.
+    fn request(&mut self, method: &str, params: Value) -> Value {
         self.calls += 1;
         let mut call = json!({ "id": self.calls, "method": method, "params": params });
         if let Some(session) = &self.session {
@@ -104,10 +111,9 @@ impl Browser {
             let Message::Text(text) = self.socket.read().unwrap() else {
                 continue;
             };
-            let mut message: Value = serde_json::from_str(&text).unwrap();
+            let message: Value = serde_json::from_str(&text).unwrap();
             if message["id"] == self.calls {
-                assert!(message["error"].is_null(), "{method}: {message}");
-                return message["result"].take();
+                return message;
             }
             self.events.push(message);
         }
@@ -127,23 +133,31 @@ impl Browser {
     /// Evaluates a JavaScript expression in the page. Panics if it throws.
     #[track_caller]
     pub(crate) fn evaluate(&mut self, expression: &str) -> Value {
-        let mut result = self.try_evaluate(expression);
-        assert!(result["exceptionDetails"].is_null(), "{expression}: {result}");
-        result["result"]["value"].take()
+        let mut response = self.try_evaluate(expression);
+        let has_succeeded = response["error"].is_null() && response["result"]["exceptionDetails"].is_null();
+        assert!(has_succeeded, "{expression}: {response}");
+        response["result"]["result"]["value"].take()
     }
 
     fn try_evaluate(&mut self, expression: &str) -> Value {
-        self.call(
+        self.request(
             "Runtime.evaluate",
             json!({ "expression": expression, "returnByValue": true }),
         )
     }
 
-    /// Waits until `expression` is true. It may throw until then. On timeout, panics with the value of `diagnostic`.
+    /// Starts to go back to the previous page.
+    pub(crate) fn go_back(&mut self) {
+        // The page may be gone before it has responded.
+        self.try_evaluate("history.back()");
+    }
+
+    /// Waits until `expression` is true. Until then, it may throw or be interrupted by a navigation. On timeout, panics
+    /// with the value of `diagnostic`.
     #[track_caller]
     pub(crate) fn wait_for(&mut self, expression: &str, diagnostic: &str) {
         let deadline = Instant::now() + TIMEOUT;
-        while self.try_evaluate(expression)["result"]["value"] != true {
+        while self.try_evaluate(expression)["result"]["result"]["value"] != true {
             assert!(Instant::now() < deadline, "{expression}: {}", self.evaluate(diagnostic));
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -230,7 +230,7 @@ fn check_shared_address(browser: &mut Browser) {
     assert_eq!(second.evaluate(view), browser.evaluate(view));
     second.open("about:blank");
     second.wait_for("location.href === 'about:blank'", "location.href");
-    second.evaluate("history.back()");
+    second.go_back();
     second.wait_for("document.querySelector('#log-lines .line') !== null", "location.href");
     assert_eq!(second.evaluate(view), browser.evaluate(view));
 }
