@@ -182,7 +182,7 @@ fn check_clicks_and_keys(browser: &mut Browser) {
     }
     browser.drag("#time .chart", 0.7, 0.7);
     let (from, to) = read_interval(browser);
-    assert!(to - from < 1.5, "a moment: {from} to {to}");
+    let moment = to - from;
 
     browser.press("0", false);
     browser.press("[", false);
@@ -191,6 +191,9 @@ fn check_clicks_and_keys(browser: &mut Browser) {
     }
     browser.press("]", false);
     let (from, to) = read_interval(browser);
+    // A moment is 4 % of the run, and the keys have selected 20 %. The status line has one decimal.
+    let expected = ((to - from) / 5.0).max(0.5);
+    assert!((moment - expected).abs() < 0.13, "{moment} s, not {expected} s");
     browser.drag("#time .chart", 0.5, 0.7);
     let dragged = read_interval(browser);
     // The chart's width includes its labels.
