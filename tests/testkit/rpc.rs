@@ -33,17 +33,11 @@ fn rpc_failure(cause: RpcFailure, detail: &str) -> RpcError {
 }
 
 fn refused(message: &str) -> RpcError {
-    RpcError::Refused {
-        code: -32601,
-        message: message.to_owned(),
-    }
+    RpcError::refused(-32601, message.to_owned())
 }
 
 fn absent(height: u64) -> RpcError {
-    RpcError::Refused {
-        code: 400,
-        message: format!("block {height} was cleaned up"),
-    }
+    RpcError::refused(400, format!("block {height} was cleaned up"))
 }
 
 impl Rpc {
@@ -79,10 +73,7 @@ impl Rpc {
         });
         match degradation {
             None => Ok(0..=height),
-            Some(Degradation::Fails) => Err(RpcError::Refused {
-                code: 500,
-                message: "internal error".to_owned(),
-            }),
+            Some(Degradation::Fails) => Err(RpcError::refused(500, "internal error".to_owned())),
             Some(Degradation::Hangs) => self.connection.with_timeout(std::future::pending()).await,
             Some(Degradation::Disconnected) => Err(rpc_failure(RpcFailure::PortForward, "the stream was closed")),
             Some(Degradation::Stale(last)) => Ok(0..=height.min(last)),
@@ -234,10 +225,7 @@ impl NodeClient for Rpc {
     fn app_state(&self, height: u64) -> BoxFuture<'_, Result<Option<String>, RpcError>> {
         async move {
             if !self.served(Request::AppState).await?.contains(&height) {
-                return Err(RpcError::Refused {
-                    code: 404,
-                    message: "no such state".to_owned(),
-                });
+                return Err(RpcError::refused(404, "no such state".to_owned()));
             }
             if !self.has_block(height) {
                 return Err(absent(height));

@@ -128,10 +128,7 @@ impl Reader<'_> {
         if self.serves(height)? {
             return Ok(());
         }
-        Err(RpcError::Refused {
-            code: 0,
-            message: format!("the node has no block {height}"),
-        })
+        Err(RpcError::no_block(height))
     }
 
     fn parent(&self, height: u64) -> String {
@@ -224,8 +221,5 @@ impl Reader<'_> {
 }
 
 fn server_error(message: &str) -> RpcError {
-    RpcError::Refused {
-        code: 500,
-        message: message.to_owned(),
-    }
+    RpcError::refused(500, message.to_owned())
 }
