@@ -113,6 +113,12 @@ pub enum Record {
         /// The binary's answer; empty if it has none.
         reported: String,
     },
+    /// After the last step, the engine has stopped waiting for the commits of the accepted transactions. The chain must
+    /// now make a block after the last one that holds any.
+    CommitsAwaited,
+    /// The run has ended early, as its `outcome` may expect, and the engine audits the nodes all the same. From here
+    /// until the teardown, only their safety is judged.
+    AuditAfterFailure,
     /// The run has failed, and its network stays up for inspection. The records end without a teardown.
     Held,
     /// A message about something that trialnet did or found, which may explain a failure. The judge ignores it.
@@ -570,6 +576,9 @@ pub enum Record {
         id: String,
         /// The block's height.
         height: u64,
+        /// The quorum height when a node accepted the transaction; 0 if it is unknown.
+        #[serde(default)]
+        accepted_height: u64,
         /// Whether the transaction succeeded.
         succeeded: bool,
     },
@@ -706,6 +715,8 @@ impl Record {
             | Self::CommitsRechecked { .. }
             | Self::TxResults { .. }
             | Self::Uncommitted { .. }
+            | Self::CommitsAwaited
+            | Self::AuditAfterFailure
             | Self::Tick
             | Self::InfraError(_)
             | Self::Interrupted { .. }

@@ -105,7 +105,7 @@ pub(crate) async fn record_uncommitted(network: &Network) {
         let is_load = !network.txs.is_step_tx(&id);
         for mut tx in txs {
             match look_up(network, &mut witnesses, &tx.hash).await {
-                Ok(Some(found)) if is_load => record_late_result(network, &id, &found),
+                Ok(Some(found)) if is_load => record_late_result(network, &id, &tx, &found),
                 Ok(Some(_)) => {}
                 _ if !is_load && is_in_a_block(network, &witnesses, &tx).await => {}
                 absence => {
@@ -121,10 +121,11 @@ pub(crate) async fn record_uncommitted(network: &Network) {
 }
 
 /// Records the commit of a load's transaction whose tracking had ended. It shows that the chain had a backlog.
-fn record_late_result(network: &Network, id: &str, tx: &Committed) {
+fn record_late_result(network: &Network, id: &str, debt: &UncommittedTx, tx: &Committed) {
     network.engine.record(Record::LoadTxResult {
         id: id.to_owned(),
         height: tx.height,
+        accepted_height: debt.height,
         succeeded: tx.code == 0,
     });
 }

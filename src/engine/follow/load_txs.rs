@@ -142,6 +142,7 @@ impl LoadSample {
                 network.engine.record(Record::LoadTxResult {
                     id: id.clone(),
                     height: tx.height,
+                    accepted_height: debt.height,
                     succeeded: tx.code == 0,
                 });
             }

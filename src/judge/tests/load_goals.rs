@@ -65,6 +65,7 @@ fn check_phases(goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec
                 sim.push(Record::LoadTxResult {
                     id: id(),
                     height: sim.tip,
+                    accepted_height: sim.tip - 1,
                     succeeded,
                 });
             }

@@ -100,6 +100,7 @@ impl LoadSim {
             self.sim.push(Record::LoadTxResult {
                 id: "l".to_owned(),
                 height: self.sim.tip,
+                accepted_height: self.sim.tip - 1,
                 succeeded,
             });
         }

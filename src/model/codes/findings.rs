@@ -158,12 +158,14 @@ finding_codes! {
         "a final transaction has two results",
         "Two nodes report different heights or result codes for a transaction in a final block, or one node has \
          changed its answer. The application is not deterministic, or a node's transaction index is damaged. The \
-         finding names a node in the smaller group, or no node in a tie.";
+         finding names a node in the smaller group, or no node in a tie. It is also reported if two final blocks list a \
+         write of a checked load, and the node shows a failure in neither.";
     SafetyHistoryLost = "safety/history-lost", Nothing,
         "a node no longer serves blocks that it had",
         "The node has returned these blocks earlier in the run, and no step has removed its data. It still serves \
          older and newer blocks, so it has not pruned them. Typical causes are writes that a crash has lost, and a \
-         damaged block store.";
+         damaged block store. It is also reported if a node has answered reads of its state during a checked load, and \
+         later answers them only with errors for `timeouts.settle`.";
     SafetyEscrow = "safety/escrow", Nothing,
         "the escrowed and the minted tokens of an IBC channel differ",
         "At the end of a run, the balance of each channel's escrow account must equal the supply of its vouchers on \
@@ -248,7 +250,9 @@ finding_codes! {
          reached, for three polls. The targets of each chaos fault must do the same within `recovery` of `[chaos]`. A \
          node that exited unexpectedly is reported as `liveness/exit` instead. The blocks of the steps must also \
          become final on every node. If the chain shows its signers, a validator must sign a new block after a fault. \
-         A node that is started and never responds also has this code.";
+         The chain must also make a block after that of the last transaction. During the steps, a node has this code \
+         if it is stuck for `timeouts.settle` without a fault on it, even if a later step repairs it. So does a node \
+         that is started and never responds.";
     // Upgrades.
     UpgradeExited = "upgrade/exited", Network,
         "an upgraded node exited",
@@ -427,7 +431,8 @@ finding_codes! {
         "the chain did not commit the transactions of a load",
         "The nodes were down or rejected every transaction, the last transactions failed in their blocks, or an \
          accepted transaction was never committed although no fault disturbed its node and the blocks had room for \
-         it. The finding has the counts. Partial acceptance is not a failure, nor is a loss under overload.";
+         it. The finding has the counts. Partial acceptance is not a failure, nor is a loss under overload: while \
+         other transactions waited for room in the blocks.";
     // Evidence.
     EvidenceNotEvaluated = "evidence/not-evaluated", Nothing,
         "an expectation or a step was not fully evaluated",
