@@ -183,6 +183,8 @@ pub enum NodeDefect {
     IndexExpires(u64),
     /// The node cannot list the transactions of a block.
     ListsNoTxs,
+    /// The node lists each transaction in the following block too. Its lookup names the first.
+    ListsTxsTwice,
     /// The node serves one request at a time, and takes this long for each, even if the client stops waiting.
     SlowRpc(Ms),
 }
@@ -206,6 +208,8 @@ pub enum Request {
     Tx,
     /// The submission of a transaction.
     SendTx,
+    /// The value of a key.
+    ReadKey,
 }
 
 /// A way in which a query provides less evidence.
@@ -223,6 +227,8 @@ pub enum Degradation {
     Empty,
     /// The node keeps the data of only this many blocks.
     Pruned(u64),
+    /// The node answers that its database is corrupted.
+    Corrupted,
 }
 
 /// How long the simulated kubelet takes to restart a node.

@@ -74,6 +74,7 @@ impl Rpc {
         match degradation {
             None => Ok(0..=height),
             Some(Degradation::Fails) => Err(RpcError::refused(500, "internal error".to_owned())),
+            Some(Degradation::Corrupted) => Err(RpcError::refused(500, "leveldb: corrupted table".to_owned())),
             Some(Degradation::Hangs) => self.connection.with_timeout(std::future::pending()).await,
             Some(Degradation::Disconnected) => Err(rpc_failure(RpcFailure::PortForward, "the stream was closed")),
             Some(Degradation::Stale(last)) => Ok(0..=height.min(last)),
@@ -336,10 +337,12 @@ impl NodeClient for Rpc {
                 return Err(absent(height));
             }
             let world = self.memory.lock();
+            let repeats = world.has(self.index, NodeDefect::ListsTxsTwice);
             let txs = world
                 .txs
                 .iter()
-                .filter(|(_, at)| **at == height && !world.has(self.index, NodeDefect::LosesTxs))
+                .filter(|(_, at)| **at == height || repeats && **at + 1 == height)
+                .filter(|_| !world.has(self.index, NodeDefect::LosesTxs))
                 .map(|(hash, _)| hash.clone())
                 .collect();
             Ok(BlockTxs {
@@ -383,7 +386,7 @@ impl NodeClient for Rpc {
 
     fn read_key<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<String, RpcError>> {
         async move {
-            let height = self.height().await?;
+            let height = *self.served(Request::ReadKey).await?.end();
             let world = self.memory.lock();
             let is_readable = |at: u64| {
                 world.defects(self.index).all(|defect| match defect {
