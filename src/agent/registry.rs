@@ -40,6 +40,9 @@ pub struct RunEntry {
     pub run_dir: PathBuf,
     /// The directory that contains the nodes' home directories.
     pub homes: PathBuf,
+    /// Whether `homes` stays even if the run is killed, as with `--keep always`.
+    #[serde(default)]
+    pub keeps_homes: bool,
     /// The second octet of the loopback range 127.N.0.0/16 that the run has reserved; `None` if it has none.
     pub slot: Option<u8>,
     /// The start time, in Unix milliseconds.
@@ -115,6 +118,7 @@ impl RunEntry {
             supervisor: identify(std::process::id())?,
             run_dir: run_dir.to_owned(),
             homes: run_dir.join("homes"),
+            keeps_homes: false,
             slot: None,
             started_at: Ms::from(UNIX_EPOCH.elapsed().unwrap_or_default()).0,
             pid_namespace: pid_namespace(),
@@ -183,7 +187,7 @@ impl GcReport {
 }
 
 /// Removes the processes, node home directories and registry entry of every run whose trialnet process and local
-/// supervisor have both exited.
+/// supervisor have both exited. The homes stay if the run [keeps them](RunEntry::keeps_homes).
 ///
 /// Skips Kubernetes runs, and any process or directory that is not marked with the run ID.
 #[must_use]
@@ -206,12 +210,13 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
             continue;
         }
         let RunEntry { run, homes, .. } = &entry;
-        let (processes, had_homes) = (entry.processes(), homes.exists());
+        let processes = entry.processes();
+        let removes_homes = !entry.keeps_homes && homes.exists();
         if dry_run {
             for pid in processes {
                 done.push(format!("run {run}: would kill process {pid}"));
             }
-            if had_homes {
+            if removes_homes {
                 done.push(format!("run {run}: would remove {}", homes.display()));
             }
             continue;
@@ -224,13 +229,14 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
                 done.push(format!("run {run}: killed process {pid}"));
             }
         }
-        match remove_homes(homes, run) {
-            Ok(()) if had_homes => done.push(format!("run {run}: removed {}", homes.display())),
-            Ok(()) => {}
-            Err(error) => failures.push(format!("run {run}: could not remove {}: {error}", homes.display())),
+        if removes_homes {
+            match remove_homes(homes, run) {
+                Ok(()) => done.push(format!("run {run}: removed {}", homes.display())),
+                Err(error) => failures.push(format!("run {run}: could not remove {}: {error}", homes.display())),
+            }
         }
         // Keep the entry while anything is left, so that the next call retries.
-        if left.is_empty() && !homes.exists() {
+        if left.is_empty() && (entry.keeps_homes || !homes.exists()) {
             remove_entry(state_dir, run);
         }
     }
@@ -437,6 +443,7 @@ mod tests {
             },
             run_dir: dir.to_path_buf(),
             homes: dir.join(run).join("homes"),
+            keeps_homes: false,
             slot: Some(1),
             started_at: 5,
             pid_namespace: pid_namespace(),
@@ -489,6 +496,28 @@ mod tests {
         assert_eq!(gc_in(dir.path(), false), GcReport::default());
         let left: Vec<_> = list_runs_in(dir.path()).into_iter().map(|entry| entry.run).collect();
         assert_eq!(left, ["in-cluster", "up"]);
+    }
+
+    #[test]
+    fn gc_leaves_the_homes_of_a_run_that_keeps_them() {
+        let dir = tempfile::tempdir().unwrap();
+        prepare(dir.path()).unwrap();
+        let me = ProcessId::from_pid(std::process::id()).unwrap();
+        let dead = ProcessId {
+            start: me.start + 1,
+            ..me
+        };
+        let kept = RunEntry {
+            keeps_homes: true,
+            ..entry(dir.path(), &format!("kept-{}-{}", me.pid, me.start), dead)
+        };
+        write_entry(dir.path(), &kept).unwrap();
+        create_homes(&kept.homes, &kept.run).unwrap();
+        for dry_run in [true, false] {
+            assert_eq!(gc_in(dir.path(), dry_run), GcReport::default());
+        }
+        assert!(kept.homes.exists());
+        assert_eq!(list_runs_in(dir.path()), []);
     }
 
     #[test]

@@ -221,7 +221,7 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
     let ended = futures::future::join3(kill_descendants(), stdout, stderr);
     let Ok(((), Ok(stdout), Ok(stderr))) = tokio::time::timeout(KILL_TIMEOUT, ended).await else {
         let message = format!("a process that `{name}` started still exists after SIGKILL");
-        return Err(InfraError::new(InfraCode::Command, message));
+        return Err(InfraError::new(InfraCode::CommandLost, message));
     };
     drop(pipe);
     let assertions = std::mem::take(&mut lock(&assertions).lines);

@@ -190,7 +190,8 @@ async fn run_when_admitted(loaded: &LoadedScenario, runs: &Path) -> Result<RunOu
             run_dir: Some(runs.join(format!("{}-{}", loaded.plan.name(), trialnet_run::run_id()))),
             ..RunOptions::new()?
         };
-        let outcome = trialnet_run::run(loaded.clone(), options, |_, event| slot.observe(event)).await?;
+        let current = trialnet_run::reload_saved_states(loaded.clone());
+        let outcome = trialnet_run::run(current, options, |_, event| slot.observe(event)).await?;
         if !outcome.leftovers.is_empty() || !slot.was_starved(&loaded.plan, &outcome.report) {
             return Ok(outcome);
         }

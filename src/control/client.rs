@@ -1,6 +1,8 @@
 //! The client of the control API.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,9 +20,11 @@ use crate::api::{
     Account, ControlError, Endpoints, ExecRequest, ExecResult, FinishRequest, FinishResult, HealRequest, HealResult,
     RunEvent, RunInfo, Status, StepRequest, StepResult, StepSource,
 };
+use crate::project;
 
 /// How long a run may take to say who it is. A run whose process is stopped never does.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const NOTHING_RUNS: &str = "no network is running";
 const CONNECTION_LOST: &str = "the connection to the run has failed";
 
 /// A connection to a run in progress, which may be in another process. Dropping it does not affect the run.
@@ -59,15 +63,15 @@ impl RunHandle {
     }
 
     /// Connects to the run with this scenario name or run ID. Without a name, connects to the run that
-    /// `TRIALNET_CONTROL` names, or else to the only one.
+    /// `TRIALNET_CONTROL` names, or else to the only one. If that variable has outlasted its run, as in a shell after
+    /// `up --restart`, connects to the only run of the current project.
     ///
     /// # Errors
     /// `infra/run-not-found` or `infra/run-ambiguous`.
     pub async fn find(name: Option<&str>) -> Result<Self, ControlError> {
         if let (None, Some(socket)) = (name, env::var(env::CONTROL)) {
-            if !Path::new(&socket).exists() {
-                let message = format!("the run that {} names has ended; unset the variable", env::CONTROL);
-                return Err(ControlError::new(InfraCode::RunNotFound, message));
+            if has_ended(socket.as_ref()) {
+                return project::find_only_run().await;
             }
             return Self::connect(socket.as_ref()).await;
         }
@@ -80,12 +84,20 @@ impl RunHandle {
                 InfraCode::RunNotFound,
                 format!("no run is named {name}; running: {all}"),
             )),
-            (0, _) => Err(ControlError::new(InfraCode::RunNotFound, "no network is running")),
+            (0, _) => Err(ControlError::new(InfraCode::RunNotFound, NOTHING_RUNS)),
             _ => Err(ControlError::new(
                 InfraCode::RunAmbiguous,
                 format!("several runs match; name one of {}", describe_runs(&runs)),
             )),
         }
+    }
+
+    /// Like [`Self::find`], for a command that changes the run: without a name, it never reaches another project's.
+    pub async fn find_own(name: Option<&str>) -> Result<Self, ControlError> {
+        if name.is_none() && env::var(env::CONTROL).is_none() {
+            return project::find_only_run().await;
+        }
+        Self::find(name).await
     }
 
     /// Returns the identity of the run.
@@ -186,10 +198,18 @@ impl RunHandle {
     }
 }
 
-fn describe_runs(runs: &[RunHandle]) -> String {
-    runs.iter()
-        .map(|run| format!("{} (run {})", run.info.scenario, run.info.run))
-        .join(", ")
+/// Returns whether no process listens on a control socket. The socket of a killed run remains until its cleanup.
+fn has_ended(socket: &Path) -> bool {
+    UnixStream::connect(socket)
+        .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused))
+}
+
+pub(crate) fn describe(run: &RunHandle) -> String {
+    format!("{} (run {})", run.info.scenario, run.info.run)
+}
+
+pub(crate) fn describe_runs(runs: &[RunHandle]) -> String {
+    runs.iter().map(describe).join(", ")
 }
 
 fn url(route: &str) -> String {

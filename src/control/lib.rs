@@ -7,9 +7,11 @@ pub mod api;
 mod client;
 mod live_run;
 mod progress;
+mod project;
 mod server;
 mod status;
 
 pub use self::client::RunHandle;
 pub use self::live_run::LiveRun;
+pub use self::project::is_in_current_project;
 pub use self::server::{Server, serve};

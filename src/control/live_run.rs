@@ -8,7 +8,7 @@ use serde_json::json;
 use tokio::sync::{SetOnce, broadcast};
 use tokio::time::Instant;
 use trialnet_engine::Control;
-use trialnet_model::error::{Context as _, InfraCode};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Event;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::{Finding, Report, StepEnd, StepReport, Verdict};
@@ -191,13 +191,19 @@ impl LiveRun {
             change = Some(self.change.lock().await);
         };
         let known_findings = lock(&self.progress).findings();
-        let accepted = self.networks[draft.network].1.send(draft.step.clone()).await?;
+        let accepted = self.networks[draft.network].1.send(draft.step.clone()).await;
+        let accepted = accepted.map_err(to_refusal)?;
         let number = self.script().commit(draft.clone(), sender == Sender::External);
         self.write_replay();
         drop(admission);
 
         let (result, undecided) = match accepted.result.await {
-            Ok(result) => (Some(result), StepState::Running),
+            Ok(Ok(result)) => (Some(result), StepState::Running),
+            Ok(Err(error)) => {
+                self.script().mark_refused(number);
+                self.write_replay();
+                return Err(to_refusal(error));
+            }
             Err(_) => (
                 self.wait_for_final_result(draft.network, accepted.index).await.cloned(),
                 StepState::Aborted,
@@ -454,6 +460,17 @@ impl LiveRun {
             exit_code: exit::code(worst.class.min(Verdict::Infrastructure)),
             ..ControlError::new(code, message)
         }
+    }
+}
+
+/// Returns the response to a step that the engine has not run. A mistake in its text has the exit code of any other.
+fn to_refusal(error: InfraError) -> ControlError {
+    if !error.code().is_mistake_in_step() {
+        return error.into();
+    }
+    ControlError {
+        exit_code: exit::USAGE,
+        ..error.prefixed("the step was refused").into()
     }
 }
 

@@ -25,7 +25,7 @@ use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Capability, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode};
 use trialnet_observer::pod::{ClientSource, Settings as ObserverSettings};
-use trialnet_state::{Manifest, hash_copied_genesis};
+use trialnet_state::{Manifest, hash_copied_genesis, restore_genesis};
 use trialnet_tasks::try_join_all;
 
 use crate::backend::{Deployer, Observer};
@@ -64,7 +64,7 @@ impl Prepared {
         deployer: &dyn Deployer,
         engine: &EngineHandle,
     ) -> Result<(), InfraError> {
-        let Some(RenderInputs { addresses, outputs, .. }) = &self.inputs else {
+        let Some(inputs @ RenderInputs { addresses, outputs, .. }) = &self.inputs else {
             return Ok(());
         };
         let questions = Questions {
@@ -81,7 +81,7 @@ impl Prepared {
             questions.check_config(steps, false)
         )?;
         if let Action::Upgrade(upgrade) = &step.action {
-            let render = |plan: &Plan| render_network(chain, plan, addresses, outputs);
+            let render = |plan: &Plan| inputs.render_completed(plan, chain);
             let specs = run_blocking(|| render_upgrades(plan, &self.rendered, chain.info().halt_key, render));
             let specs = specs.context(InfraCode::Render, RENDER_FAILED)?;
             let own = specs.iter().filter(|((_, id), _)| *id == upgrade.id || id == INITIAL);
@@ -122,6 +122,8 @@ pub(crate) struct RenderInputs {
     pub(crate) settings: BTreeMap<NodeName, BTreeMap<String, serde_json::Value>>,
     /// The numbers of trialnet's accounts, if a conversion has created them.
     pub(crate) account_numbers: BTreeMap<String, u64>,
+    /// The genesis of the saved state that the network continues, if a template has rendered it.
+    saved_genesis: Option<String>,
 }
 
 impl RenderInputs {
@@ -153,7 +155,17 @@ impl RenderInputs {
     /// Rendering fails, for example because another version of trialnet created the plan.
     pub(crate) fn render(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, InfraError> {
         let plan = self.complete_plan(plan);
-        render_network(chain, &plan, &self.addresses(), &self.outputs).context(InfraCode::Render, RENDER_FAILED)
+        self.render_completed(&plan, chain)
+            .context(InfraCode::Render, RENDER_FAILED)
+    }
+
+    /// Generates the nodes' specs for `plan` as it is.
+    fn render_completed(&self, plan: &Plan, chain: &dyn Chain) -> Result<Rendered, ChainError> {
+        let mut rendered = render_network(chain, plan, &self.addresses, &self.outputs)?;
+        if let Some(genesis) = &self.saved_genesis {
+            restore_genesis(plan, &mut rendered.nodes, genesis);
+        }
+        Ok(rendered)
     }
 }
 
@@ -169,12 +181,14 @@ pub(crate) async fn prepare(
     }
     let mut addresses = deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
     addresses.time = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let (mut outputs, mut saved_digest) = (BTreeMap::new(), None);
+    let mut saved = Manifest::default();
     if let Some(path) = &plan.network.data.from {
-        let manifest = Manifest::read(path).context(InfraCode::SavedState, "cannot read the saved state")?;
-        (addresses.time, outputs, saved_digest) = (manifest.time, manifest.outputs, manifest.genesis_digest);
+        let failure = format!("cannot use the saved state {}", path.display());
+        saved = Manifest::read(path).context(InfraCode::SavedState, &failure)?;
+        saved.check_unchanged(plan).context(InfraCode::SavedState, failure)?;
+        addresses.time = saved.time;
     }
-    let outputs = run_jobs(plan, chain, deployer, &addresses, outputs).await?;
+    let outputs = run_jobs(plan, chain, deployer, &addresses, saved.outputs).await?;
     let versions = BinaryVersions::default();
     let questions = Questions {
         plan,
@@ -199,15 +213,16 @@ pub(crate) async fn prepare(
             .collect(),
         outputs,
         account_numbers: BTreeMap::new(),
+        saved_genesis: saved.genesis,
     };
     let with_addresses = render_config_templates(chain, &inputs.complete_plan(plan));
     inputs
         .detected
         .extend(with_addresses.context(InfraCode::Render, RENDER_FAILED)?);
     let plan = &inputs.complete_plan(plan);
-    let render = |plan: &Plan| render_network(chain, plan, &addresses, &inputs.outputs);
+    let render = |plan: &Plan| inputs.render_completed(plan, chain);
     let rendered = run_blocking(|| render(plan)).context(InfraCode::Render, RENDER_FAILED)?;
-    if saved_digest.is_some() && saved_digest != hash_copied_genesis(plan, &rendered.nodes) {
+    if saved.genesis_digest.is_some() && saved.genesis_digest != hash_copied_genesis(plan, &rendered.nodes) {
         let error = InfraError::new(
             InfraCode::SavedState,
             "the genesis file has changed since the network was set up",

@@ -20,7 +20,8 @@ use trialnet_model::files::progress::Progress;
 use trialnet_model::plan::data::DataDirectory;
 use trialnet_model::stored::Versioned;
 use trialnet_state::{
-    MANIFEST, Manifest, SavedFiles, hash_copied_genesis, saved_paths, visit_saved_files, write_inventory,
+    MANIFEST, Manifest, SavedFiles, find_rendered_genesis, hash_copied_genesis, identify_accounts, saved_paths,
+    visit_saved_files, write_inventory,
 };
 
 use crate::network::Network;
@@ -39,6 +40,7 @@ pub(crate) fn describe_setup(network: &Network, is_saved: impl Fn(&str) -> bool)
         *saved = earlier;
     }
     let names = plan.lasting_names().filter(|name| is_saved(name));
+    let specs = &network.prepared.rendered.nodes;
     Some(Manifest {
         heights: names.map(|name| (name.clone(), 0)).collect(),
         hashes: plan.network.data.hashes.clone(),
@@ -46,7 +48,10 @@ pub(crate) fn describe_setup(network: &Network, is_saved: impl Fn(&str) -> bool)
         key_secret: plan.key_secret?.0,
         time: inputs.addresses().time,
         outputs: inputs.outputs.clone(),
-        genesis_digest: hash_copied_genesis(&plan, &network.prepared.rendered.nodes),
+        genesis_digest: hash_copied_genesis(&plan, specs),
+        genesis: find_rendered_genesis(&plan, specs).map(str::to_owned),
+        accounts: identify_accounts(&plan.network),
+        digest: String::new(),
         plan,
     })
 }

@@ -27,8 +27,25 @@ const RETRY_PAUSE: Ms = Ms::secs(1);
 /// The version of each node; empty if the run has upgraded none.
 pub(crate) type Versions = BTreeMap<NodeName, String>;
 
-/// The parts of a manifest that change during a run: the number of steps, the versions and the started nodes.
-type Changes = (usize, Versions, BTreeSet<NodeName>);
+/// The parts of a manifest that change during a run.
+#[derive(PartialEq)]
+struct Changes {
+    steps: usize,
+    versions: Versions,
+    started: BTreeSet<NodeName>,
+    killed: BTreeSet<NodeName>,
+}
+
+impl Changes {
+    fn of(network: &Network, versions: Versions) -> Self {
+        Self {
+            steps: network.faults.current_plan().steps.len(),
+            versions,
+            started: network.faults.started_nodes(),
+            killed: network.faults.injector.stopper.killed(),
+        }
+    }
+}
 
 /// The state directory of a run.
 pub(crate) struct StateKeeper {
@@ -50,11 +67,7 @@ impl StateKeeper {
 
     /// Keeps the manifest of a ready network current. One that runs in the directory then survives a crash of trialnet.
     pub(crate) fn start_checkpoints(self: &Arc<Self>, network: &Arc<Network>) -> Result<(), InfraError> {
-        let written = (
-            network.plan.steps.len(),
-            Versions::new(),
-            network.faults.started_nodes(),
-        );
+        let written = Changes::of(network, Versions::new());
         self.write_checkpoint(network, Versions::new())?;
         network.spawn(Arc::clone(self).follow_changes(Arc::clone(network), written));
         Ok(())
@@ -63,10 +76,9 @@ impl StateKeeper {
     async fn follow_changes(self: Arc<Self>, network: Arc<Network>, mut written: Changes) {
         loop {
             sleep(CHECKPOINT_POLL.duration()).await;
-            let steps = network.faults.current_plan().steps.len();
-            let current = (steps, read_versions(&network).await, network.faults.started_nodes());
+            let current = Changes::of(&network, read_versions(&network).await);
             if current != written
-                && let Err(error) = self.write_checkpoint(&network, current.1.clone())
+                && let Err(error) = self.write_checkpoint(&network, current.versions.clone())
             {
                 return network.engine.record(error);
             }
@@ -78,7 +90,11 @@ impl StateKeeper {
         if self.dir.is_deleted() {
             return Ok(());
         }
-        let write = || Ok::<_, BoxError>(self.dir.write_checkpoint(&describe(network, versions)?)?);
+        let write = || {
+            let mut manifest = describe(network, versions)?;
+            manifest.mark_killed(find_killed(network));
+            Ok::<_, BoxError>(self.dir.write_checkpoint(&manifest)?)
+        };
         run_blocking(write).context(InfraCode::SavedState, self.describe_failure())
     }
 
@@ -99,7 +115,7 @@ impl StateKeeper {
             for name in started.iter().filter(|_| !self.is_in_place) {
                 self.download_with_retries(network, name).await?;
             }
-            manifest.mark_killed(network.faults.injector.stopper.killed());
+            manifest.mark_killed(find_killed(network));
             Ok::<_, BoxError>(run_blocking(|| self.dir.save(&manifest).and_then(|()| self.dir.end()))?)
         };
         save.await.context(InfraCode::SavedState, self.describe_failure())
@@ -149,6 +165,15 @@ fn describe(network: &Network, versions: Versions) -> Result<Manifest, BoxError>
     let has_data = |name: &str| started.contains(name) || earlier.contains_key(name);
     let manifest = describe_setup(network, has_data).ok_or("trialnet did not create these nodes")?;
     Ok(Manifest { versions, ..manifest })
+}
+
+/// Returns the nodes and services that this run has killed, or that an earlier one has killed and this one not started.
+fn find_killed(network: &Network) -> BTreeSet<NodeName> {
+    let mut killed = network.faults.injector.stopper.killed();
+    if let Some(saved) = network.plan.saved_plan() {
+        killed.extend(&saved.network.data.killed - &network.faults.started_nodes());
+    }
+    killed
 }
 
 /// Stops the nodes, and then the services that they may need in order to shut down.

@@ -33,6 +33,7 @@ mod view;
 mod tests;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::error::InfraError;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::record::tx::UncommittedTx;
 use trialnet_model::record::{AuditRequest, Record, TimedRecord};
@@ -200,9 +201,13 @@ impl Judge {
             Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::ServiceExited) => {
                 !may_follow_from_halt(&self.view, &entry.draft)
             }
-            // A mistyped transaction fails its own step, and harms nothing else.
-            Class::Infrastructure if entry.draft.code == FindingCode::Infra(InfraCode::InvalidTx) => {
-                !self.view.run.plan().invariants.continue_on_failure || entry.draft.step.is_none()
+            // A mistake in a step fails that step, and harms nothing else.
+            Class::Infrastructure
+                if let (FindingCode::Infra(code), Some(step)) = (entry.draft.code, entry.draft.step)
+                    && code.is_mistake_in_step() =>
+            {
+                let plan = self.view.run.plan();
+                !plan.is_sent(step) && !plan.invariants.continue_on_failure
             }
             Class::Infrastructure => true,
             Class::SafetyViolated => stops_at_failure,
@@ -298,6 +303,13 @@ impl Judge {
         self.view.nodes.id_of(node).is_none_or(|node_id| {
             self.ledger.reports_down(&self.view, node_id) || self.view.nodes[node_id].sample_since(since).is_some()
         })
+    }
+
+    /// Returns the error for the sender of the step with this index, if the step was refused for a mistake in its text.
+    #[must_use]
+    pub fn refusal(&self, step: usize) -> Option<InfraError> {
+        let track = self.view.steps.get(step)?;
+        Some(InfraError::new(track.refusal()?, track.failed()?))
     }
 
     /// Returns the current outcome of the step with this index. A step without an expectation is `Met` once it has

@@ -85,6 +85,9 @@ impl Judge {
         let track = &view.steps[step.index];
         let fault = view.faults.of_step(step.index).next();
         let (mut state, mut observed) = match self.step_outcome(step.index) {
+            StepOutcome::Failed(error) if track.refusal().is_some() => {
+                (StepEnd::NotReached, format!("refused: {error}"))
+            }
             StepOutcome::Pending(observed) => (StepEnd::NotReached, observed),
             StepOutcome::Met(observed) => (StepEnd::Ok, observed),
             StepOutcome::Failed(observed) => (StepEnd::Failed, observed),
@@ -117,12 +120,16 @@ impl Judge {
             observed = abbreviate(error);
         }
         let decided = self.checks.expectations.decided_at(step.index);
+        let (began, ended) = match track.refusal() {
+            Some(_) => (None, None),
+            None => (track.began(), track.ended().or(decided)),
+        };
         StepReport {
             index: step.index,
             title: step_title(step),
             state,
-            began_ms: track.began().map(|at| view.run.since_ready(at)),
-            ended_ms: track.ended().or(decided).map(|at| view.run.since_ready(at)),
+            began_ms: since_ready(view, began),
+            ended_ms: since_ready(view, ended),
             observed,
             overlap: overlap_report(view, step),
             result: result.cloned(),

@@ -85,6 +85,10 @@ pub struct LocalOptions {
     /// The limits for stopping the nodes after trialnet has been killed. The default of one second suits only data that
     /// is deleted afterwards.
     pub orphan_limits: StopLimits,
+    /// Whether the homes in the run directory stay however the run ends.
+    pub keeps_homes: bool,
+    /// The file in which the supervisor lists the nodes that it has killed; see [`Setup::kill_list`].
+    pub kill_list: Option<PathBuf>,
     /// The components that listen on all addresses although the scenario has not asked for that.
     pub unconfined_components: Vec<String>,
 }
@@ -104,6 +108,8 @@ impl LocalOptions {
             lasting_homes: BTreeMap::new(),
             address_seed: None,
             orphan_limits: StopLimits::fixed(Ms::secs(1)),
+            keeps_homes: false,
+            kill_list: None,
             unconfined_components: Vec::new(),
         }
     }
@@ -240,6 +246,8 @@ impl Local {
             state_dir,
             lease: options.lease,
             orphan_limits: options.orphan_limits,
+            keeps_homes: options.keeps_homes,
+            kill_list: options.kill_list.clone(),
         });
         supervisor.request::<()>(setup, REQUEST_TIMEOUT).await?;
         Ok(supervisor)
@@ -394,7 +402,8 @@ impl Shared {
         if log.metadata().is_ok_and(|file| file.len() == 0) {
             drop(std::fs::remove_file(log));
         }
-        let (state_dir, homes) = (options.open_state_dir().ok(), (!keep_homes).then(|| options.homes()));
+        let state_dir = options.open_state_dir().ok();
+        let homes = (!keep_homes && !options.keeps_homes).then(|| options.homes());
         registry::clean_up(state_dir.as_deref(), &options.run_id, homes.as_deref())
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
+use trialnet_engine::Keep;
 use trialnet_engine::backend::Deployer;
 use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
@@ -54,12 +55,17 @@ pub(crate) fn create_deployer(
             local.scenario = plan.title();
             local.fuse_nodes = plan.fuse_nodes();
             local.unconfined_components = trialnet_chains::unconfined_components(&plan.network);
-            if let Some(homes) = plan.network.data.state_dir.as_deref().map(StateDir::homes) {
+            local.keeps_homes = options.keep == Keep::Always;
+            if local.keeps_homes || plan.network.data.state_dir.is_some() {
+                local.orphan_limits = plan.timeouts.stop_limits();
+            }
+            if let Some(state_dir) = &plan.network.data.state_dir {
+                let homes = StateDir::homes(state_dir);
                 local.lasting_homes = plan
                     .lasting_names()
                     .map(|name| (name.clone(), homes.join(name)))
                     .collect();
-                local.orphan_limits = plan.timeouts.stop_limits();
+                local.kill_list = Some(StateDir::kill_list(state_dir));
                 local.address_seed = Some(plan.seed.wrapping_add(position as u64));
             }
             Arc::new(Local::new(local, records))

@@ -15,5 +15,5 @@ mod options;
 
 pub use self::installed::find_installed_version;
 pub use self::launch::run;
-pub use self::load::{download_binaries, host_inputs, load, load_all, validation_options};
+pub use self::load::{download_binaries, host_inputs, load, load_all, reload_saved_states, validation_options};
 pub use self::options::{Mode, RunOptions, RunOutcome, run_id};

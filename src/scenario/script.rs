@@ -96,6 +96,8 @@ struct Entry {
     section: Option<String>,
     /// Whether the step has failed before its action, so that later steps must not count on its effect.
     was_skipped: bool,
+    /// Whether the run has refused the step, so that the corrected step can have its ID.
+    was_refused: bool,
     /// If the step only observes the network, the time since the run began at which its pause began.
     observes_since: Option<Ms>,
 }
@@ -185,7 +187,7 @@ impl Script {
             texts.insert(0, StepText::wait(delay));
         }
         if let Some(id) = text.id()
-            && self.ids().contains(id)
+            && self.is_taken(id)
         {
             let message = format!("another step of this run has the ID `{id}`");
             let problem = Problem::new(code::DUPLICATE_ID, &(0..0), message).label("duplicate ID");
@@ -240,7 +242,10 @@ impl Script {
         self.plans[draft.network].add_step(&draft.step);
         let observes_since = is_observation(&draft.step.step).then_some(draft.since);
         for text in draft.texts {
-            let omitted = self.sent.iter().filter(|entry| entry.section.is_none());
+            let omitted = self
+                .sent
+                .iter()
+                .filter(|entry| entry.section.is_none() && !entry.was_refused);
             let needs_omitted = omitted.filter_map(|entry| entry.text.id()).any(|id| text.refers_to(id));
             let mut section = None;
             if is_replayed && !needs_omitted {
@@ -251,6 +256,7 @@ impl Script {
                 planned_steps: draft.planned_steps,
                 section,
                 was_skipped: false,
+                was_refused: false,
                 observes_since,
             });
         }
@@ -265,6 +271,21 @@ impl Script {
             let mut text = entry.text.clone();
             text.continue_on_failure();
             *section = text.to_section();
+        }
+    }
+
+    /// Notes that the run has refused the sent step with this number. Later steps and the replay do not have it.
+    pub fn mark_refused(&mut self, number: usize) {
+        let (refused, later) = self.sent[number..].split_first_mut().expect("the step was committed");
+        refused.was_refused = true;
+        let id = refused.text.id().map(str::to_owned);
+        // Another client may have referred to the step meanwhile.
+        let dependents = later
+            .iter_mut()
+            .filter(|entry| id.as_ref().is_some_and(|id| entry.text.refers_to(id)));
+        for entry in dependents.chain([refused]) {
+            entry.was_skipped = true;
+            entry.section = None;
         }
     }
 
@@ -352,6 +373,13 @@ impl Script {
     fn ids(&self) -> BTreeSet<&str> {
         let all = self.planned.iter().chain(self.sent.iter().map(|entry| &entry.text));
         all.filter_map(StepText::id).collect()
+    }
+
+    /// Returns whether a step that was not refused has this ID.
+    fn is_taken(&self, id: &str) -> bool {
+        let accepted = self.sent.iter().filter(|entry| !entry.was_refused);
+        let mut all = self.planned.iter().chain(accepted.map(|entry| &entry.text));
+        all.any(|text| text.id() == Some(id))
     }
 
     /// Returns the first unused ID of the form `kill-1`, `kill-2`, …; `None` if the step needs no ID.

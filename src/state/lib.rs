@@ -3,6 +3,7 @@
 //! An archive is a tar file whose first entry is [`MANIFEST`], followed by `NAME.tar` for each node and service. A run
 //! directory that has kept its homes holds the same manifest in `homes`, and so does a [`StateDir`].
 
+mod identity;
 mod inventory;
 mod state_dir;
 
@@ -17,13 +18,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use trialnet_chain::{Chain, HOME};
 use trialnet_model::Plan;
-use trialnet_model::definition::FileSource;
-use trialnet_model::definition::spec::{Content, JobOutput, NodeSpec};
+use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::files::archive::{self, Selection, reject};
 use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::files::text;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError};
 
+pub use self::identity::{find_rendered_genesis, hash_copied_genesis, identify_accounts, restore_genesis};
 pub use self::inventory::{check_saved_homes, write_inventory};
 pub use self::state_dir::{Session, StateDir};
 
@@ -31,7 +33,7 @@ pub use self::state_dir::{Session, StateDir};
 pub const MANIFEST: &str = "state.json";
 
 /// Everything besides the nodes' files that a later run needs in order to continue a chain.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct Manifest {
     /// The plan of the run, with its sent steps and the configuration keys that the chain has detected.
     pub plan: Plan,
@@ -52,22 +54,15 @@ pub struct Manifest {
     /// The result of [`hash_copied_genesis`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis_digest: Option<String>,
-}
-
-/// Returns the SHA-256 checksum, in hex, of the genesis in `specs` if a custom chain copies it from a job or from the
-/// host. Such a file can change although the scenario does not.
-#[must_use]
-pub fn hash_copied_genesis(plan: &Plan, specs: &[NodeSpec]) -> Option<String> {
-    let definition = plan.network.definition.as_ref()?;
-    let path = definition.genesis.as_ref()?;
-    if matches!(definition.files.get(path), Some(FileSource::Template(_))) {
-        return None;
-    }
-    let mut files = specs.first()?.components.iter().flat_map(|component| &component.files);
-    match &files.find(|file| file.path == *path)?.content {
-        Content::Bytes(bytes) => Some(hex::encode(Sha256::digest(bytes))),
-        Content::Path { .. } => None,
-    }
+    /// The result of [`find_rendered_genesis`]. Later runs give it to their nodes instead of rendering it again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub genesis: Option<String>,
+    /// The result of [`identify_accounts`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accounts: BTreeMap<String, String>,
+    /// The SHA-256 checksum, in hex, of the file that this was read from.
+    #[serde(skip)]
+    pub digest: String,
 }
 
 impl Manifest {
@@ -78,9 +73,22 @@ impl Manifest {
     /// (`InvalidData`).
     pub fn read(path: &Path) -> io::Result<Self> {
         if path.is_dir() {
-            return Self::parse(ConfinedDir::open(path)?.open_file(Path::new("homes").join(MANIFEST))?);
+            return Self::read_in(&ConfinedDir::open(path)?);
         }
-        Ok(read_index(path)?.0)
+        Ok(read_index(&open_archive(path)?)?.0)
+    }
+
+    /// Checks that this is the manifest with which `plan` was validated.
+    ///
+    /// # Errors
+    /// If another run has saved its state in that place since.
+    pub fn check_unchanged(&self, plan: &Plan) -> io::Result<()> {
+        match &plan.network.data.manifest_digest {
+            Some(digest) if *digest != self.digest => Err(io::Error::other(
+                "it has been replaced since the scenario was validated; validate the scenario, and run it again",
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn parse(mut from: impl Read) -> io::Result<Self> {
@@ -89,13 +97,19 @@ impl Manifest {
         if let Err(ReadError::Format(unknown)) = Format::of_document(&bytes) {
             return Err(io::Error::new(io::ErrorKind::Unsupported, unknown));
         }
-        Ok(trialnet_model::json::parse(&bytes)?)
+        Ok(Self {
+            digest: hex::encode(Sha256::digest(&bytes)),
+            ..trialnet_model::json::parse(&bytes)?
+        })
     }
 }
 
+fn open_archive(path: &Path) -> io::Result<File> {
+    text::open(path).map_err(|error| io::Error::new(error.kind(), format!("cannot open {}: {error}", path.display())))
+}
+
 /// Returns the manifest of an archive, and the position of the files of each node and service in it.
-fn read_index(path: &Path) -> io::Result<(Manifest, BTreeMap<String, Range<u64>>)> {
-    let file = fs_err::File::open(path)?;
+fn read_index(file: &File) -> io::Result<(Manifest, BTreeMap<String, Range<u64>>)> {
     let size = file.metadata()?.len();
     let mut archive = tar::Archive::new(file);
     let mut entries = archive.entries_with_seek()?;
@@ -167,10 +181,17 @@ pub fn visit_saved_files(
         return Ok(());
     };
     check_saved_homes(plan, chain)?;
-    let index = if from.is_dir() { None } else { Some(read_index(from)?.1) };
+    // The archive is opened once, so that all nodes get the same state even if another run replaces it.
+    let mut archive = None;
+    if !from.is_dir() {
+        let file = open_archive(from)?;
+        let (manifest, index) = read_index(&file)?;
+        manifest.check_unchanged(plan)?;
+        archive = Some((file, index));
+    }
     for name in plan.network.data.heights.keys() {
-        let files = match &index {
-            Some(index) => open_packed(from, index, name),
+        let files = match &archive {
+            Some((file, index)) => open_packed(file, index, name),
             None => open_kept(from, plan, chain, name),
         };
         let files = files.map_err(|error| io::Error::new(error.kind(), format!("in the home of {name}, {error}")))?;
@@ -179,10 +200,10 @@ pub fn visit_saved_files(
     Ok(())
 }
 
-/// Opens and checks the files of the node or service `name` in the archive at `path`.
-fn open_packed(path: &Path, index: &BTreeMap<String, Range<u64>>, name: &str) -> io::Result<SavedFiles> {
+/// Opens and checks the files of the node or service `name` in `archive`.
+fn open_packed(archive: &File, index: &BTreeMap<String, Range<u64>>, name: &str) -> io::Result<SavedFiles> {
     let mut section = Section {
-        file: File::open(path)?,
+        file: archive.try_clone()?,
         range: index.get(name).ok_or(io::ErrorKind::NotFound)?.clone(),
         position: 0,
     };

@@ -4,6 +4,7 @@
 //! homes/NAME/home/   the files of a node or service
 //! homes/state.json   the manifest with which a session starts; it does not change during the session
 //! homes/files.json   the names of the nodes' files, from the end of a session until the next one begins
+//! homes/killed.txt   the local nodes that have not shut down cleanly, one per line; their supervisor writes it
 //! checkpoint.json    the current manifest of the session; it fits `homes` only if the nodes run there
 //! homes.new/         what the session saves, with the homes of nodes that run elsewhere; complete with a manifest
 //! session.json       the session that is running, or that has ended without saving
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use trialnet_chain::HOME;
 use trialnet_model::files::confined::ConfinedDir;
+use trialnet_model::files::text;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError, Versioned};
 
@@ -31,6 +33,7 @@ use crate::{MANIFEST, Manifest};
 const HOMES: &str = "homes";
 const DOWNLOAD: &str = "homes.new";
 const CHECKPOINT: &str = "checkpoint.json";
+const KILL_LIST: &str = "killed.txt";
 const SESSION: &str = "session.json";
 const INCOMPLETE: &str = "incomplete";
 const GITIGNORE: &str = ".gitignore";
@@ -54,8 +57,29 @@ impl Manifest {
             // The nodes may replace lost blocks with others.
             self.hashes = SavedHashes::default();
         }
-        self.plan.network.data.killed = killed;
+        self.plan.network.data.killed.extend(killed);
     }
+
+    /// Reads the manifest next to the homes in `dir`, with the kills that have happened since it was written.
+    pub(crate) fn read_in(dir: &ConfinedDir) -> io::Result<Self> {
+        let mut manifest = Self::parse(dir.open_file(Path::new(HOMES).join(MANIFEST))?)?;
+        manifest.mark_killed(read_kill_list(dir)?);
+        Ok(manifest)
+    }
+}
+
+fn read_kill_list(dir: &ConfinedDir) -> io::Result<BTreeSet<String>> {
+    match dir.open_file(Path::new(HOMES).join(KILL_LIST)) {
+        Ok(file) => Ok(io::read_to_string(file)?.lines().map(str::to_owned).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the content of a file; empty if it cannot be read.
+fn read_or_empty(path: &Path) -> Vec<u8> {
+    let content = text::open(path).and_then(|file| text::read_bytes(file, u64::MAX - 1));
+    content.unwrap_or_default()
 }
 
 /// Exclusive access to a state directory, until this is dropped or the process exits.
@@ -73,10 +97,17 @@ impl StateDir {
         path.join(HOMES)
     }
 
+    /// Returns the file in which the local supervisor lists the nodes that it has killed. It outlives trialnet, which
+    /// therefore cannot note them in the manifest.
+    #[must_use]
+    pub fn kill_list(path: &Path) -> PathBuf {
+        Self::homes(path).join(KILL_LIST)
+    }
+
     /// Returns the session that uses the directory at `path`, or that has ended without saving.
     #[must_use]
     pub fn read_session(path: &Path) -> Option<Session> {
-        serde_json::from_slice(&std::fs::read(path.join(SESSION)).ok()?).ok()
+        serde_json::from_slice(&read_or_empty(&path.join(SESSION))).ok()
     }
 
     /// Returns whether the directory at `path` has a network that a session can continue.
@@ -105,7 +136,7 @@ impl StateDir {
         let manifests = [HOMES, DOWNLOAD].map(|homes| path.join(homes).join(MANIFEST));
         for file in [path.join(SESSION), path.join(CHECKPOINT)].iter().chain(&manifests) {
             // A file that is missing or invalid is reported when it is needed.
-            if let Err(ReadError::Format(unknown)) = Format::of_document(&std::fs::read(file).unwrap_or_default()) {
+            if let Err(ReadError::Format(unknown)) = Format::of_document(&read_or_empty(file)) {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, unknown));
             }
         }
@@ -153,6 +184,19 @@ impl StateDir {
     /// # Errors
     /// `DirectoryNotEmpty` if the directory has other files and no state; otherwise the OS error.
     pub fn recover(&self) -> io::Result<bool> {
+        let has_state = self.settle_manifest()?;
+        if has_state {
+            // The supervisor of the next session replaces the list.
+            if !read_kill_list(&self.dir)?.is_empty() {
+                self.write_durably(&Path::new(HOMES).join(MANIFEST), &Manifest::read_in(&self.dir)?)?;
+            }
+            self.dir.remove_all(Path::new(HOMES).join(KILL_LIST))?;
+        }
+        Ok(has_state)
+    }
+
+    /// Moves the latest manifest that fits the homes into place. Returns whether there is one.
+    fn settle_manifest(&self) -> io::Result<bool> {
         let manifest = Path::new(HOMES).join(MANIFEST);
         if self.dir.exists(Path::new(DOWNLOAD).join(MANIFEST))? {
             self.dir.remove_all(CHECKPOINT)?;
@@ -237,7 +281,9 @@ impl StateDir {
     pub fn save(&self, manifest: &Manifest) -> io::Result<()> {
         self.dir.create_dir_all(DOWNLOAD)?;
         self.write_durably(&Path::new(DOWNLOAD).join(MANIFEST), manifest)?;
-        self.recover()?;
+        self.settle_manifest()?;
+        // The nodes are down, and the manifest names those that were killed.
+        self.dir.remove_all(Path::new(HOMES).join(KILL_LIST))?;
         write_inventory(&Self::homes(&self.path), manifest)
     }
 
@@ -275,20 +321,13 @@ impl StateDir {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     pub(crate) fn manifest(time: u64) -> Manifest {
         Manifest {
             plan: trialnet_samples::plan("devnode", 1, 0),
-            heights: BTreeMap::new(),
-            hashes: SavedHashes::default(),
-            versions: BTreeMap::new(),
-            key_secret: [0; 32],
             time,
-            outputs: BTreeMap::new(),
-            genesis_digest: None,
+            ..Manifest::default()
         }
     }
 
@@ -325,6 +364,31 @@ pub(crate) mod tests {
                 state.write_checkpoint(&manifest(1)).unwrap();
             }
             assert_eq!((state.recover().unwrap(), block.exists()), (was_ready, was_ready));
+        }
+    }
+
+    #[test]
+    fn the_kills_of_a_supervisor_reach_the_manifest_however_the_session_has_ended() {
+        for has_checkpoint in [false, true] {
+            let temp = tempfile::tempdir().unwrap();
+            let mut saved = manifest(1);
+            saved.heights = [("a", 5), ("b", 5), ("c", 5)]
+                .map(|(name, height)| (name.to_owned(), height))
+                .into();
+            saved.mark_killed(["a".to_owned()].into());
+            begin(temp.path()).save(&saved).unwrap();
+            let state = begin(temp.path());
+            if has_checkpoint {
+                state.write_checkpoint(&saved).unwrap();
+            }
+            std::fs::write(StateDir::kill_list(temp.path()), "b\nwithout-data\n").unwrap();
+            assert!(state.recover().unwrap());
+
+            // A session that does not become ready leaves an empty list.
+            std::fs::write(StateDir::kill_list(temp.path()), "").unwrap();
+            let manifest = Manifest::read(temp.path()).unwrap();
+            assert_eq!(Vec::from_iter(manifest.plan.network.data.killed), ["a", "b"]);
+            assert_eq!(Vec::from_iter(manifest.heights.into_values()), [0, 0, 5]);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use fs_err as fs;
 use nix::sys::signal::{Signal, kill};
@@ -89,8 +90,24 @@ impl Project {
         printed
     }
 
+    /// Sends SIGKILL to the process of the only run.
+    fn kill_run(&self) {
+        let status: Value = serde_json::from_str(&self.expect("status --json", 0)).unwrap();
+        let pid = Pid::from_raw(status["pid"].as_i64().unwrap().try_into().unwrap());
+        kill(pid, Signal::SIGKILL).unwrap();
+    }
+
     fn has_flushed(&self) -> bool {
         self.path("data/homes/validator-0/home/blocks.json").exists()
+    }
+}
+
+#[track_caller]
+fn wait_until(condition: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < Duration::from_secs(120), "the condition never held");
+        std::thread::sleep(Duration::from_millis(100));
     }
 }
 
@@ -179,12 +196,112 @@ fn the_nodes_of_a_killed_session_flush_before_the_next_one_starts() {
     let project = Project::new();
     project.write_flushing_node(4, None, "");
     project.start_session();
-    let status: Value = serde_json::from_str(&project.expect("status --json", 0)).unwrap();
-    let pid = Pid::from_raw(status["pid"].as_i64().unwrap().try_into().unwrap());
-    kill(pid, Signal::SIGKILL).unwrap();
-    assert!(project.start_session().contains("continuing the network"));
+    project.kill_run();
+    let printed = project.start_session();
+    assert!(
+        printed.contains("continuing the network") && !printed.contains("lost data"),
+        "{printed}"
+    );
     assert!(project.has_flushed());
     project.expect("down", 0);
+}
+
+#[test]
+#[ignore = "starts node processes; needs python3"]
+fn a_kill_by_the_supervisor_of_a_killed_session_is_reported() {
+    let project = Project::new();
+    project.write_flushing_node(9999, Some("1s"), "");
+    project.start_session();
+    project.kill_run();
+    assert!(project.start_session().contains("validator-0 may have lost data"));
+    assert!(!project.expect("down", 0).contains("lost data"));
+}
+
+#[test]
+#[ignore = "starts node processes; needs python3"]
+fn a_killed_run_that_always_keeps_its_data_lets_its_nodes_flush() {
+    let project = Project::new();
+    project.write_flushing_node(2, None, "[[steps]]\nrun = 'touch ready'\n[[steps]]\nwait = '5m'\n");
+    let mut command = project.command("run node.toml --keep always --dir run");
+    let mut run = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    wait_until(|| project.path("ready").exists());
+    run.kill().unwrap();
+    run.wait().unwrap();
+    wait_until(|| !project.expect("ps", 0).contains("node"));
+    assert!(project.path("run/homes/validator-0/home/blocks.json").exists());
+}
+
+#[test]
+#[ignore = "starts node processes; needs python3"]
+fn a_state_directory_keeps_its_genesis_and_its_accounts() {
+    let project = Project::new();
+    let rest = r#"
+        params.wallet = { env = "WALLET", secret = true }
+        network.accounts.alice = { mnemonic = "{{ params.wallet }}", balance = "1" }
+        network.chain.genesis = "genesis.txt"
+        network.chain.files."genesis.txt" = "{{ accounts[0].address }} {{ nodes | length }}"
+    "#;
+    let up = |words: &str, exit_code| {
+        let mut command = project.command("up node.toml --state data --restart");
+        capture(command.env("WALLET", words), exit_code)
+    };
+    let words = "legal winner thank year wave sausage worth useful legal winner thank yellow";
+    project.write_flushing_node(0, None, rest);
+    up(words, 0);
+    let genesis = project.read("data/homes/validator-0/home/genesis.txt");
+
+    let printed = up(&("abandon ".repeat(11) + "about"), 94);
+    assert!(printed.contains("`alice` has another mnemonic"), "{printed}");
+
+    project.write_flushing_node(
+        0,
+        None,
+        &format!("{rest}network.groups.late = {{ count = 1, role = 'full' }}"),
+    );
+    // The toy nodes do not agree on their blocks, so only the files matter.
+    drop(
+        project
+            .command("up node.toml --state data --restart")
+            .env("WALLET", words)
+            .output(),
+    );
+    for node in ["validator-0", "late-0"] {
+        assert_eq!(project.read(&format!("data/homes/{node}/home/genesis.txt")), genesis);
+    }
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_run_continues_the_state_that_an_earlier_run_of_its_suite_has_saved() {
+    let project = Project::new();
+    fs::create_dir(project.path("suite")).unwrap();
+    for (name, key) in [("a", "save"), ("b", "from")] {
+        let scenario = format!("{DEVNODE}data.{key} = '../state.tar'\n[[steps]]\nexpect.progress = 2\n");
+        project.write(&format!("suite/{name}.toml"), &with_hang_guards(&scenario));
+    }
+    project.expect("run suite/a.toml", 0);
+    project.expect("run suite", 0);
+}
+
+#[test]
+#[ignore = "starts node processes"]
+fn a_session_outlasts_a_typo_and_a_shell_outlasts_a_restart() {
+    let project = Project::new();
+    project.write("dev.toml", &with_hang_guards(DEVNODE));
+    project.expect("up dev.toml", 0);
+    let status: Value = serde_json::from_str(&project.expect("status --json", 0)).unwrap();
+    project.expect("up dev.toml --restart", 0);
+    for (arguments, exit_code) in [
+        ("status", 0),
+        ("env", 0),
+        ("inject --id smoke run='./tpyo.sh'", 2),
+        ("inject --id smoke run='true'", 0),
+        ("down", 0),
+    ] {
+        let mut command = project.command(arguments);
+        command.env("TRIALNET_CONTROL", status["control"].as_str().unwrap());
+        capture(&mut command, exit_code);
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
 use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::files::confined::ConfinedDir;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::crash::ExitLog;
 use trialnet_model::{Ms, StopLimits};
@@ -20,9 +21,10 @@ use trialnet_model::{Ms, StopLimits};
 use self::logs::Logs;
 use self::protocol::{LocalRequest, Setup};
 use super::children::Children;
-use super::node::{Exit, KILL_TIMEOUT, Process};
+use super::node::{Exit, KILL_TIMEOUT, Node, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
 use super::supervisor::{Platform, Supervisor, Wakeup};
+use crate::data::files::ignore_not_found;
 use crate::process::process_group::{self, Signals};
 use crate::process::process_table::{self, Member};
 use crate::process::secrets::set_env;
@@ -65,7 +67,10 @@ struct LocalSupervisor {
 impl LocalSupervisor {
     /// Registers the run and creates the parent directory of the nodes' home directories.
     fn new(setup: Setup, proxies: Handle, parent: Outbox) -> Result<Self, InfraError> {
-        let entry = RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?;
+        let entry = RunEntry {
+            keeps_homes: setup.keeps_homes,
+            ..RunEntry::new(&setup.run, &setup.scenario, setup.owner, &setup.run_dir)?
+        };
         let lease = setup.lease;
         let host = Host {
             logs: Logs::new(setup.run_dir.clone(), parent.clone()),
@@ -145,7 +150,7 @@ impl LocalSupervisor {
                 Ok(())
             }
             LocalRequest::SyncLogs(node) => core.platform.logs.sync(&node),
-            LocalRequest::Define(defs) => defs.into_iter().try_for_each(|def| core.define(def)),
+            LocalRequest::Define(defs) => self.define(defs),
             LocalRequest::OpenLinks(defs) => {
                 core.links
                     .open_local(defs, &self.entry.run, &report_first_refusals(&core.platform.clients))
@@ -157,6 +162,28 @@ impl LocalSupervisor {
             }
         };
         responder.respond(result);
+    }
+
+    fn define(&mut self, defs: Vec<NodeDef>) -> Result<(), InfraError> {
+        for def in defs {
+            self.core.define(def)?;
+        }
+        self.write_kill_list(|_| true)
+            .context(InfraCode::Home, "cannot write to the state directory")
+    }
+
+    /// Replaces the [list of killed nodes](Setup::kill_list), unless its directory has been deleted.
+    fn write_kill_list(&self, is_killed: impl Fn(&Node) -> bool) -> io::Result<()> {
+        let path = self.core.platform.setup.kill_list.as_deref();
+        let Some((directory, name)) = path.and_then(|path| path.parent().zip(path.file_name())) else {
+            return Ok(());
+        };
+        let mut list = String::new();
+        for node in self.core.nodes.values().filter(|node| is_killed(node)) {
+            list.extend([&node.def.name, "\n"]);
+        }
+        let written = ConfinedDir::open(directory).and_then(|directory| directory.write(name, list, 0o600));
+        written.or_else(ignore_not_found)
     }
 
     fn claim_slot(&mut self, except: &[u8]) -> Result<Option<u8>, InfraError> {
@@ -173,7 +200,11 @@ impl LocalSupervisor {
     async fn tear_down(&mut self, limits: StopLimits, keep_homes: bool) -> Vec<String> {
         let core = &mut self.core;
         core.links.clear_faults();
-        core.terminate_all((limits.total > Ms(0)).then_some(limits));
+        let has_grace = limits.total > Ms(0);
+        for node in core.nodes.values_mut() {
+            node.has_missed_stop_limits |= !has_grace && node.is_running();
+        }
+        core.terminate_all(has_grace.then_some(limits));
         let all_exited = async {
             while core.is_running() {
                 if core.wait().await == Wakeup::Poll {
@@ -183,7 +214,9 @@ impl LocalSupervisor {
         };
         drop(tokio::time::timeout(limits.total.duration() + KILL_TIMEOUT, all_exited).await);
         core.links.close();
-        let homes = (!keep_homes).then_some(self.entry.homes.as_path());
+        // After an error, the list still has all nodes, which is the safe assumption.
+        drop(self.write_kill_list(|node| node.has_missed_stop_limits || node.is_running()));
+        let homes = (!keep_homes && !self.entry.keeps_homes).then_some(self.entry.homes.as_path());
         let left = registry::clean_up(Some(&self.core.platform.setup.state_dir), &self.entry.run, homes);
         self.slot = None;
         left

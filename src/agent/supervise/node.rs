@@ -120,6 +120,8 @@ pub(super) struct Node {
     pub(super) processes: Vec<Process>,
     pub(super) paused: bool,
     pub(super) clock: ClockSkew,
+    /// Whether a component has ever been killed at its stop limits.
+    pub(super) has_missed_stop_limits: bool,
     exit_waiters: Vec<ExitWaiter>,
     /// The activity of each component that is shutting down, by index.
     activities: BTreeMap<usize, Activity>,
@@ -148,6 +150,7 @@ impl Node {
             def,
             paused: false,
             clock: previous.map(|node| node.clock).unwrap_or_default(),
+            has_missed_stop_limits: previous.is_some_and(|node| node.has_missed_stop_limits),
             exit_waiters: Vec::new(),
             activities: BTreeMap::new(),
             stopping: BTreeMap::new(),
@@ -378,6 +381,7 @@ impl Node {
                 continue;
             };
             process.kill();
+            self.has_missed_stop_limits = true;
             let message = format!("{} {reason}, and was killed", self.def.components[index].name);
             let timeout = InfraError::new(InfraCode::StopTimeout, message).on_node(&self.def.name);
             for waiter in &mut self.exit_waiters {

@@ -1,6 +1,5 @@
 //! `trialnet up`, `inject`, `heal` and `down`: start a session, and control any run through its API.
 
-mod project;
 mod running;
 mod state;
 
@@ -168,7 +167,7 @@ pub(crate) struct DownArgs {
 /// Connects to the run that the arguments `[NAME] VALUE` select, and returns it with the value.
 pub(super) async fn find_with_value(args: &[String]) -> Result<(RunHandle, &str)> {
     let (value, name) = args.split_last().expect("clap requires one argument");
-    Ok((project::find_run(name.first().map(String::as_str)).await?, value))
+    Ok((RunHandle::find_own(name.first().map(String::as_str)).await?, value))
 }
 
 /// Starts a detached run without steps, and returns when its network is ready.
@@ -297,7 +296,7 @@ pub(super) async fn heal(args: &HealArgs, Context { ui, .. }: Context<'_>) -> Re
         Some((name, ids)) if args.all || runs.iter().any(|run| run.has_name(name)) => (Some(name.as_str()), ids),
         _ => (None, args.args.as_slice()),
     };
-    let run = project::find_run(name).await?;
+    let run = RunHandle::find_own(name).await?;
     if ids.is_empty() != args.all {
         let error = CommandError::usage("pass the IDs of the faults to heal, or --all");
         return Err(error.with_help("`trialnet status` lists the active faults"));
@@ -318,7 +317,7 @@ pub(super) async fn down(args: &DownArgs, context: Context<'_>) -> Result {
             .into_iter()
             .filter(|run| run.info().detached)
             .collect(),
-        false => vec![project::find_run(args.name.as_deref()).await?],
+        false => vec![RunHandle::find_own(args.name.as_deref()).await?],
     };
     let mut exit_code = exit::PASSED;
     for run in &runs {

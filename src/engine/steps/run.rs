@@ -1,6 +1,8 @@
 //! Runs the commands of `run` steps.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::sync::Arc;
 
 use trialnet_model::error::{InfraCode, InfraError};
@@ -63,6 +65,30 @@ impl Commands {
         record_attempts(network, step.index, run.window, attempt).await
     }
 
+    /// Checks that the host has the program of a command that runs there.
+    pub(super) fn check_program(&self, network: &Network, run: &Run) -> Result<(), InfraError> {
+        // A template may need a result that does not exist yet.
+        let (Place::Host { directory }, Ok(exec)) = (&run.place, self.render_command(network, run)) else {
+            return Ok(());
+        };
+        let name = exec.args.first().map_or("", String::as_str);
+        let search_path = exec
+            .env
+            .get("PATH")
+            .map(Into::into)
+            .or_else(|| std::env::var_os("PATH"));
+        let exists = match search_path {
+            _ if name.contains('/') => is_executable(&directory.join(name)),
+            Some(paths) => std::env::split_paths(&paths).any(|path| is_executable(&directory.join(path).join(name))),
+            None => true,
+        };
+        if exists {
+            return Ok(());
+        }
+        let message = format!("cannot start `{name}` in {}: no such executable", directory.display());
+        Err(InfraError::new(InfraCode::Command, message))
+    }
+
     /// Renders a step's command and environment, with the addresses that are reachable from where it runs.
     fn render_command(&self, network: &Network, run: &Run) -> Result<Exec, TemplateError> {
         let (addresses, node) = match &run.place {
@@ -106,7 +132,8 @@ impl Commands {
             }
             Place::Node { node, component } => network.exec(node, component, exec).await,
         };
-        if let (Place::Node { node, .. }, true) = (&run.place, run.changes_data) {
+        let has_started = !matches!(&output, Err(error) if error.code() == InfraCode::Command);
+        if let (Place::Node { node, .. }, true) = (&run.place, run.changes_data && has_started) {
             network.engine.record_node(node, NodeEvent::Wiped);
         }
         let not_run = |error: InfraError| StepFailure::infra(error.code(), format!("`{}` runs", run.command), error);
@@ -140,6 +167,11 @@ impl Commands {
         };
         Ok((reading, observed))
     }
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
 /// Runs the operation `name` of a step, and returns its result as that of a command: the exit code 1 for any failure.

@@ -1,7 +1,8 @@
 //! Runs the steps that are sent to a run in progress, beside those of its scenario.
 //!
 //! The plan only grows: a sent step gets the next free index, so no earlier record changes its meaning. The step is
-//! prepared before it is recorded. If that fails, only its sender gets an error, and the verdict is not affected.
+//! prepared before it is recorded. If that fails, only its sender gets an error, and the verdict is not affected. The
+//! same holds for a mistake that shows only when the step runs, such as a misspelled program ([`Judge::refusal`]).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use trialnet_judge::Judge;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::record::{FaultState, Record};
@@ -23,7 +25,7 @@ use trialnet_tasks as tasks;
 use super::StepRunner;
 use super::failure::Abort;
 use crate::backend::Deployer;
-use crate::control::{AcceptedStep, Request};
+use crate::control::{AcceptedStep, Reply, Request};
 use crate::dispatcher::bug;
 use crate::download::download_binaries;
 use crate::network::Network;
@@ -132,6 +134,13 @@ impl SentSteps {
             engine,
             ..
         } = &*self.runner.network;
+        // The sender of a background step does not wait for its error. Under `when`, the program may be built later.
+        if let Action::Run(run) = &step.action
+            && step.background
+            && step.when.is_none()
+        {
+            self.runner.commands.check_program(&self.runner.network, run)?;
+        }
         Box::pin(prepared.add_step(plan, step, *chain, &*self.deployer, engine)).await?;
         self.deployer.prepare_sent_step(&self.runner.network.plan, plan).await?;
         faults.calibrate_clocks(plan).await
@@ -162,11 +171,15 @@ impl SentSteps {
 }
 
 /// Runs a step, sends its result to `reply`, and then waits for the repetitions of its fault.
-async fn run_and_report(runner: StepRunner, step: Step, reply: oneshot::Sender<StepReport>) {
+async fn run_and_report(runner: StepRunner, step: Step, reply: Reply<StepReport>) {
     let network = &runner.network;
     let report = async {
         let step = step.clone();
-        drop(reply.send(network.engine.query(move |judge| judge.step_report(&step)).await));
+        let read_result = move |judge: &Judge| match judge.refusal(step.index) {
+            Some(error) => Err(error),
+            None => Ok(judge.step_report(&step)),
+        };
+        drop(reply.send(network.engine.query(read_result).await));
     };
     let mut repetitions = JoinSet::new();
     let run = async {

@@ -37,7 +37,8 @@ impl Check for Declarations {
     fn obligations(&self, view: &View) -> Vec<Obligations> {
         let mut all = Vec::new();
         for step in &view.run.plan().steps {
-            if step.fails_with.is_none() || view.steps[step.index].ended().is_none() {
+            let track = &view.steps[step.index];
+            if step.fails_with.is_none() || track.ended().is_none() || track.refusal().is_some() {
                 continue;
             }
             // A step without an outcome has failed in another way, which has its own finding.

@@ -128,10 +128,15 @@ fn a_node_that_rejects_new_settings_does_not_fail_the_chain() {
     }
     for edit in [nothing, of_other_node] {
         assert_eq!(code_after(edit, "Error: the store is corrupt"), "liveness/exit");
-        assert_eq!(
-            code_after(edit, "Error: unknown flag: --removed"),
-            "infra/exit-at-start"
-        );
+        for usage_error in [
+            "Error: unknown flag: --removed",
+            "Error: unknown shorthand flag: 'x' in -x",
+            "Error: unknown command \"node\" for \"cometbft\"",
+            "error: unrecognized subcommand 'run'",
+            "noded: invalid option -- 'x'",
+        ] {
+            assert_eq!(code_after(edit, usage_error), "infra/exit-at-start", "{usage_error}");
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Deref;
 
-use trialnet_model::codes::FindingCode;
+use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Record, StepState};
 use trialnet_model::{Action, Condition, Finality, Ms, Plan, Step, Window};
 
@@ -22,6 +22,8 @@ pub(crate) struct StepTrack {
     /// What was observed when the step failed; `None` if it has not failed.
     failed: Option<String>,
     failure_code: Option<FindingCode>,
+    /// The error for which a sent step was refused. Such a step has neither a finding nor an obligation.
+    refusal: Option<InfraCode>,
     /// The quorum height when the step started.
     start_height: u64,
     /// For an `expect` step: the highest height of each node when the step started, by node index.
@@ -51,6 +53,10 @@ impl StepTrack {
 
     pub(crate) const fn failure_code(&self) -> Option<FindingCode> {
         self.failure_code
+    }
+
+    pub(crate) const fn refusal(&self) -> Option<InfraCode> {
+        self.refusal
     }
 
     pub(crate) const fn start_height(&self) -> u64 {
@@ -114,8 +120,17 @@ impl Steps {
             StepState::Began => self.on_started(run, nodes, chain, step),
             StepState::Ended => track.ended = Some(run.now()),
             StepState::Failed { code, observed, .. } => {
+                // The sender of a step that has ended, such as one with `never`, no longer waits for an error.
+                if let FindingCode::Infra(code) = *code
+                    && code.is_mistake_in_step()
+                    && track.ended.is_none()
+                    && run.plan().can_refuse(&run.plan().steps[step])
+                {
+                    track.refusal = Some(code);
+                } else {
+                    track.failure_code = Some(*code);
+                }
                 track.ended = Some(run.now());
-                track.failure_code = Some(*code);
                 track.failed = Some(observed.clone());
                 self.failed.insert(step);
             }

@@ -112,7 +112,7 @@ impl Supervisor {
         // A request that is in flight when the connection breaks gets an empty reply.
         let output: Option<ExecOutput> = self.control.request(request, timeout).await?;
         let lost = "the connection to the node's container broke while a command was running";
-        output.ok_or_else(|| InfraError::new(InfraCode::Command, lost))
+        output.ok_or_else(|| InfraError::new(InfraCode::CommandLost, lost))
     }
 
     /// Sends a request that sets state in the supervisor, such as link faults. Succeeds even if the container is down,

@@ -33,6 +33,13 @@ impl InfraCode {
         matches!(self, Self::PodDeleted | Self::PodEvicted | Self::NamespaceGone)
     }
 
+    /// Returns whether a step gets this error for a mistake in its own text, such as a misspelled program or field. The
+    /// nodes and trialnet's control of them are then intact.
+    #[must_use]
+    pub const fn is_mistake_in_step(self) -> bool {
+        matches!(self, Self::Command | Self::InvalidTx | Self::Render)
+    }
+
     /// Returns whether trialnet has lost control of the nodes, so that liveness can no longer be judged.
     #[must_use]
     pub const fn loses_control(self) -> bool {
@@ -77,8 +84,8 @@ infra_codes! {
          A node that fails on the data of a saved state is reported as `liveness/exit` instead.";
     SavedState = "infra/saved-state", "the nodes' data could not be saved, read or converted",
         "The message has the cause. Saving and converting need free space of more than twice the size of a node's data \
-         on its volume. An archive that cannot be read must be saved again. The data of another network has other \
-         validators, so it needs `data.convert`.";
+         on its volume. An archive that cannot be read must be saved again, and one that a run starts from must not be \
+         replaced meanwhile. The data of another network has other validators, so it needs `data.convert`.";
     StopTimeout = "infra/stop-timeout", "a node was killed before it had shut down",
         "After SIGTERM, a node has time while it changes its files, waits for its disk or computes. It is killed after \
          30 seconds without such progress, or after five minutes, and may then have lost data. If it needs longer, \
@@ -119,9 +126,12 @@ infra_codes! {
          `unshare -rn sh -c 'ip link set lo up && trialnet run FILE'`. Or use `--backend kubernetes`.";
     Io = "infra/io", "a file or directory could not be read or written",
         "The finding has the path and the operating system's error.";
-    Command = "infra/command", "a command could not be run",
-        "The program of a setup job, a `run` step or a query does not exist or is not executable, or its result was \
-         lost. Commands run without a shell, and an image that trialnet builds contains only the chain's binary.";
+    Command = "infra/command", "a command could not be started",
+        "The program of a setup job, a `run` step or a query does not exist or is not executable. Commands run without \
+         a shell, and an image that trialnet builds contains only the chain's binary.";
+    CommandLost = "infra/command-lost", "the result of a command was lost",
+        "The command has started, and may have changed the network. Then the connection to its container broke, or one \
+         of its processes did not exit after SIGKILL. Run the scenario again.";
     JobFailed = "infra/job-failed", "a setup job failed",
         "A chain command that runs before the nodes start failed. The finding has the command and the cause. The \
          output of all the job's commands is in `logs/job.NAME.out` in the run directory.";

@@ -15,6 +15,9 @@ use crate::plan::command::CommandLine;
 pub struct Data {
     /// The archive, or the run directory, with the saved state that the network starts from.
     pub from: Option<PathBuf>,
+    /// The SHA-256 checksum, in hex, of the manifest that validation has read at `from`. The plan fits no other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest_digest: Option<String>,
     /// The nodes and services that start from the saved state, each with its last height (0 for a service).
     pub heights: BTreeMap<String, u64>,
     /// The hashes of the saved state's history, which no node may contradict.

@@ -6,7 +6,7 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
 use crate::quorum::ConsensusModel;
-use crate::{NodeName, Plan, Repeat, Step, StepQuorum, Version};
+use crate::{Action, NodeName, Plan, Repeat, Step, StepQuorum, TxBody, Version};
 
 /// The resources that a network gets before its start although no step of its scenario needs them, because they cannot
 /// be added to running nodes. The nodes that such steps may start are among the network's nodes.
@@ -44,6 +44,9 @@ impl Plan {
     pub fn add_step(&mut self, sent: &SentStep) -> usize {
         let index = self.steps.len();
         let sent = sent.clone();
+        if let Some(id) = &sent.step.id {
+            self.release_id(id);
+        }
         self.steps.push(Step { index, ..sent.step });
         for repeat in sent.repeats {
             self.repeats.push(Repeat { step: index, ..repeat });
@@ -54,6 +57,34 @@ impl Plan {
         self.versions.extend(sent.versions);
         self.sent_steps += 1;
         index
+    }
+
+    /// Takes `id` from the step that has it. That step was refused, because validation accepts no other duplicate.
+    fn release_id(&mut self, id: &str) {
+        let Some(refused) = self.steps.iter_mut().find(|step| step.id.as_deref() == Some(id)) else {
+            return;
+        };
+        // No valid ID has a space.
+        let released = format!("{id} (refused step {})", refused.index + 1);
+        match &mut refused.action {
+            Action::Tx(tx) => tx.id.clone_from(&released),
+            Action::Propose(proposal) => proposal.id.clone_from(&released),
+            _ => {}
+        }
+        refused.id = Some(released);
+    }
+
+    /// Returns whether a mistake in the text of this step makes the run refuse it, so that the verdict ignores it.
+    ///
+    /// That needs a sender who waits for the result, and an action on which neither the judge nor later runs rely.
+    #[must_use]
+    pub fn can_refuse(&self, step: &Step) -> bool {
+        let is_self_contained = match &step.action {
+            Action::Tx(tx) => !matches!(tx.body, TxBody::Power { .. }),
+            Action::Propose(_) | Action::Run(_) | Action::Expect(_) | Action::Resource(_) | Action::Wait(_) => true,
+            _ => false,
+        };
+        self.is_sent(step.index) && !step.background && is_self_contained
     }
 
     /// Returns the nodes that become validators during the run and must be started as such, because the chain's other

@@ -229,3 +229,17 @@ fn old_observations_count_as_their_time() {
     send_at(&mut script, "expect.progress = { blocks = 1, within = '5s' }", at(100)).unwrap();
     assert_eq!(load_replay(&script).steps.len(), 102);
 }
+
+#[test]
+fn a_refused_step_is_not_replayed_and_the_corrected_one_can_have_its_id() {
+    let mut script = start_session(&load("devnode", WAIT), &[]);
+    send(&mut script, "id = 'pay'\ntx.value = 'typo=1'").unwrap();
+    script.mark_refused(0);
+    assert!(send(&mut script, "expect.tx = { of = 'pay' }").is_err());
+
+    send(&mut script, "id = 'pay'\ntx.value = 'right=1'").unwrap();
+    send(&mut script, "expect.tx = { of = 'pay' }").unwrap();
+    assert_eq!(script.plans()[0].find_tx("pay").unwrap().0.index, 1);
+    assert_eq!(load_replay(&script).steps.len(), 2);
+    assert!(!script.replay(Ms(0), Ms(0)).contains("typo"));
+}

@@ -4,7 +4,7 @@ use trialnet_model::plan::command::{CommandLine, Place, Run};
 
 use super::*;
 
-fn command(text: &str, window: Window) -> Action {
+pub(super) fn command(text: &str, window: Window) -> Action {
     Action::Run(Run {
         command: CommandLine::Text(text.to_owned()),
         env: BTreeMap::new(),

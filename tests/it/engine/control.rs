@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use trialnet_engine::{Control, ControlOptions, Setup};
-use trialnet_model::error::InfraCode;
+use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::record::{FaultState, Record};
-use trialnet_model::verdict::{Finding, StepEnd, Verdict};
+use trialnet_model::verdict::{Finding, StepEnd, StepReport, Verdict};
 use trialnet_model::*;
 use trialnet_testkit::{Memory, NodeDefect, Tamper};
 use trialnet_testutil::sample;
 
+use super::commands::command;
 use super::{EndedRun, FULL_LIFECYCLE, expect, fault, plan, progress, run_with_driver, two_against_two};
 
 fn session() -> ControlOptions {
@@ -49,7 +50,11 @@ fn to_sent(action: Action) -> SentStep {
 }
 
 async fn send(control: &Control, action: Action) -> StepEnd {
-    control.send(to_sent(action)).await.unwrap().result.await.unwrap().state
+    try_send(control, to_sent(action)).await.unwrap().state
+}
+
+async fn try_send(control: &Control, step: SentStep) -> Result<StepReport, InfraError> {
+    control.send(step).await?.result.await.unwrap()
 }
 
 #[tokio::test(start_paused = true)]
@@ -81,6 +86,45 @@ async fn a_failed_step_decides_the_verdict_but_does_not_end_the_session() {
     })
     .await;
     ended.assert_verdict(Verdict::LivenessFailed);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mistyped_step_is_refused_and_changes_no_verdict() {
+    let passing = command("above 0", Window::Now);
+    let failing = command("above 9000", Window::Now);
+    for (next, verdict) in [(passing, Verdict::Passed), (failing, Verdict::ExpectationFailed)] {
+        let ended = run_with_client(plan(Vec::new()), session(), async |control, _| {
+            for (text, window, background, code) in [
+                ("missing", Window::Now, false, InfraCode::Command),
+                ("missing", Window::Within(Ms::secs(1)), false, InfraCode::Command),
+                ("missing", Window::Never, false, InfraCode::Command),
+                ("./missing", Window::Now, true, InfraCode::Command),
+                ("above {{ steps.tpyo.stdout }}", Window::Now, false, InfraCode::Render),
+            ] {
+                let mut step = to_sent(command(text, window));
+                step.step.background = background;
+                assert_eq!(try_send(control, step).await.unwrap_err().code(), code, "{text}");
+            }
+            send(control, next.clone()).await;
+            control.finish();
+        })
+        .await;
+        ended.assert_verdict(verdict);
+        assert_eq!(ended.finished.report.steps[0].state, StepEnd::NotReached);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mistake_that_its_sender_is_not_told_of_counts_but_does_not_end_the_session() {
+    let ended = run_with_client(plan(Vec::new()), session(), async |control, _| {
+        let mut step = to_sent(command("above {{ steps.tpyo.stdout }}", Window::Now));
+        step.step.background = true;
+        try_send(control, step).await.unwrap();
+        assert_eq!(send(control, progress(5)).await, StepEnd::Ok);
+        control.finish();
+    })
+    .await;
+    ended.assert_verdict(Verdict::Infrastructure);
 }
 
 #[tokio::test(start_paused = true)]

@@ -78,4 +78,9 @@ pub struct Setup {
     pub lease: Ms,
     /// The limits for stopping the nodes if the supervisor cleans up without a teardown request.
     pub orphan_limits: StopLimits,
+    /// Whether the nodes' home directories stay however the run ends.
+    pub keeps_homes: bool,
+    /// The file that names the nodes which have not shut down cleanly, one per line, if their data outlasts the run. It
+    /// has all nodes until the teardown, because they die with the supervisor.
+    pub kill_list: Option<PathBuf>,
 }

@@ -1,13 +1,13 @@
 //! Finds the session that an earlier `trialnet up` of the same scenario has started.
 
-use trialnet_control::RunHandle;
 use trialnet_control::api::{Stage, Status};
+use trialnet_control::{RunHandle, is_in_current_project};
 use trialnet_model::plan::secrets;
 use trialnet_report::stored_run::StoredRun;
 use trialnet_scenario::LoadedScenario;
 use trialnet_scenario::document::{Document, network_path};
 
-use super::{UpArgs, project, state};
+use super::{UpArgs, state};
 use crate::error::Result;
 
 /// Returns the run of the current project that has the name, the backend and the state directory of `session`.
@@ -28,7 +28,7 @@ pub(super) async fn find(args: &UpArgs, session: &LoadedScenario) -> Result<Opti
             && is_alike
             && info.state_dirs.first() == state_dir.as_ref()
             && let Ok(status) = run.status().await
-            && (state_dir.is_some() || status.directory.as_deref().is_some_and(project::is_current))
+            && (state_dir.is_some() || status.directory.as_deref().is_some_and(is_in_current_project))
         {
             return Ok(Some((run, status)));
         }

@@ -14,14 +14,20 @@ use crate::view::View;
 use crate::view::nodes::NodeId;
 
 /// Errors, in lower case, that no data can cause. A new release can reject a flag that has worked before.
-const UNRELATED_ERRORS: [&str; 7] = [
+const UNRELATED_ERRORS: [&str; 13] = [
     "address already in use",
     "flag provided but not defined",
+    "invalid option",
+    "no such option",
     "unexpected argument",
+    "unknown command",
     "unknown flag",
     "unknown option",
+    "unknown shorthand flag",
+    "unmatched argument",
     "unrecognized argument",
     "unrecognized option",
+    "unrecognized subcommand",
 ];
 /// A shorter word of a setting may occur in any message.
 const MIN_WORD_LENGTH: usize = 3;

@@ -51,7 +51,8 @@ pub(super) fn step_failure(
         return None;
     };
     let track = view.steps.get(step)?;
-    if ledger.findings().has_for_step(*code, step)
+    if track.refusal().is_some()
+        || ledger.findings().has_for_step(*code, step)
         || view.faults.explains_step_failure(&view.run, &view.nodes, *code, step)
     {
         return None;

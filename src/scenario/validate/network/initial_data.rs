@@ -5,13 +5,14 @@ use std::io;
 use std::path::PathBuf;
 
 use trialnet_chain::keys::mnemonic;
-use trialnet_chain::{Chain, chain_id, count_spare_senders};
+use trialnet_chain::variables::placeholder_addresses;
+use trialnet_chain::{Chain, chain_id, count_spare_senders, render_network};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
-use trialnet_state::{MANIFEST, Manifest, visit_saved_files};
+use trialnet_state::{MANIFEST, Manifest, find_rendered_genesis, identify_accounts, visit_saved_files};
 
 use super::empty_blocks::waits_for_txs;
 use super::{conversion, ready_made};
@@ -46,7 +47,14 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
         return;
     };
     if let Some(save) = &data.save {
-        plan.network.data.save = Some(to_absolute(save, out));
+        let path = to_absolute(save, out);
+        // The archive would replace a pipe or a device, and cannot replace a directory.
+        if path.metadata().is_ok_and(|existing| !existing.is_file()) {
+            let message = format!("{} is not a regular file", path.display());
+            let help = "name the archive to write, such as \"./state.tar\"";
+            out.report(code::DATA, &save.at, message, "this path", help);
+        }
+        plan.network.data.save = Some(path);
         plan.network.preparation.senders = plan.network.preparation.senders.max(SAVED_SENDERS);
     }
     let Some(from) = &data.from else { return };
@@ -68,7 +76,7 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
              the data of another tool, use a group's `data`",
         ),
         Ok(manifest) => {
-            match find_difference(plan, &manifest.plan, chain).or_else(|| find_downgrade(plan, &manifest)) {
+            match find_mismatch(plan, &manifest, chain) {
                 Some(difference) => (
                     difference,
                     "use the settings of the run that saved the state, or save it again",
@@ -126,6 +134,62 @@ fn describe_validators(plan: &Plan) -> String {
         .map(|(node, power)| format!("{node}={power}"))
         .collect::<Vec<_>>()
         .join(", ")
+}
+
+/// Describes the first reason why `plan`, which has no steps yet, cannot continue the `saved` network.
+fn find_mismatch(plan: &Plan, saved: &Manifest, chain: &dyn Chain) -> Option<String> {
+    find_difference(plan, &saved.plan, chain)
+        .or_else(|| find_other_mnemonic(&saved.plan.network, &saved.accounts))
+        .or_else(|| find_changed_genesis_input(plan, &saved.plan.network, chain))
+        .or_else(|| find_downgrade(plan, saved))
+}
+
+/// Describes an account of the `old` network whose secret mnemonic no longer gives its saved address in `accounts`. The
+/// plans cannot tell, because they only name the variable.
+fn find_other_mnemonic(old: &Network, accounts: &BTreeMap<String, String>) -> Option<String> {
+    let current = identify_accounts(old);
+    let (name, _) = accounts
+        .iter()
+        .find(|(name, saved)| current.get(*name) != Some(saved))?;
+    Some(format!("the account `{name}` has another mnemonic in the saved state"))
+}
+
+/// Describes a setting that differs from that of the `old` network, and from which a custom chain renders its genesis.
+fn find_changed_genesis_input(plan: &Plan, old: &Network, chain: &dyn Chain) -> Option<String> {
+    let own = plan.network.definition.as_ref()?;
+    let path = own.genesis.as_ref()?;
+    let old_vars = &old.definition.as_ref()?.vars;
+    // The saved plan itself is not rendered, because only the scenario may name a file of this host.
+    let mut reverted = Vec::new();
+    if own.vars != *old_vars {
+        let mut copy = plan.clone();
+        copy.network.definition.as_mut()?.vars.clone_from(old_vars);
+        reverted.push(("`vars`", copy));
+    }
+    if plan.network.block_time != old.block_time {
+        let mut copy = plan.clone();
+        copy.network.block_time = old.block_time;
+        reverted.push(("`block_time`", copy));
+    }
+    if plan.network.config != old.config {
+        let mut copy = plan.clone();
+        copy.network.config.clone_from(&old.config);
+        reverted.push(("`config`", copy));
+    }
+    let (setting, _) = reverted.into_iter().find(|(_, copy)| {
+        let both = render_genesis(plan, chain).zip(render_genesis(copy, chain));
+        both.is_some_and(|(new, old)| new != old)
+    })?;
+    Some(format!(
+        "{setting} has changed since the network was set up, and would give another `{path}`"
+    ))
+}
+
+/// Renders the genesis template of a custom chain with stand-ins for the addresses and for the outputs of jobs.
+fn render_genesis(plan: &Plan, chain: &dyn Chain) -> Option<String> {
+    let addresses = placeholder_addresses(chain, plan);
+    let rendered = render_network(chain, plan, &addresses, &chain.placeholder_outputs(plan)).ok()?;
+    find_rendered_genesis(plan, &rendered.nodes).map(str::to_owned)
 }
 
 /// Describes a node that `plan` would start with the version that it had before an upgrade in the saved run.
@@ -285,6 +349,7 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
         plan: mut saved,
         mut heights,
         hashes,
+        digest,
         ..
     } = manifest;
     // A directory that the saved run did not start from replaces the node's saved data.
@@ -319,6 +384,7 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
         .senders
         .saturating_sub(count_spare_senders(chain, &saved));
     network.data.from = Some(path);
+    network.data.manifest_digest = Some(digest);
     network.data.earlier_runs = old.data.earlier_runs.saturating_add(1);
     if network.nodes.iter().any(|node| heights.contains_key(&node.name)) {
         network.data.hashes = hashes;
@@ -370,69 +436,4 @@ pub(crate) fn check_steps(net: &CheckedNetwork, raw: &raw::Scenario, out: &mut R
 }
 
 #[cfg(test)]
-mod tests {
-    use trialnet_model::plan::overrides::GenesisSource;
-
-    use super::*;
-
-    #[test]
-    fn a_directory_does_not_replace_the_data_in_a_state_directory() {
-        let mut saved = trialnet_samples::plan("devnode", 1, 0);
-        let (mut plan, chain) = (saved.clone(), trialnet_chains::chain_by_name("devnode"));
-        let directory = trialnet_model::plan::data::DataDirectory {
-            from: "/keys".into(),
-            to: String::new(),
-            peer_id: None,
-            consensus_key: None,
-        };
-        plan.network
-            .data
-            .directories
-            .insert("validator-0".to_owned(), directory);
-        assert_eq!(find_difference(&plan, &saved, chain), None);
-        saved.network.data.state_dir = Some("/state".into());
-        assert!(find_difference(&plan, &saved, chain).unwrap().contains("would replace"));
-    }
-
-    #[test]
-    fn empty_blocks_can_be_turned_off_later_only_on_a_chain_without_accounts() {
-        for (name, has_accounts) in [("cometbft", false), ("cosmos-sdk", true)] {
-            let (saved, chain) = (trialnet_samples::plan(name, 1, 0), trialnet_chains::chain_by_name(name));
-            let mut plan = saved.clone();
-            let key = "consensus.create_empty_blocks".to_owned();
-            plan.network.config.insert(key, false.into());
-            assert_eq!(find_difference(&plan, &saved, chain).is_some(), has_accounts);
-        }
-    }
-
-    #[test]
-    fn a_saved_state_supplies_neither_shell_syntax_nor_a_path_of_the_host() {
-        let plan = trialnet_samples::plan("devnode", 1, 0);
-        let chain = trialnet_chains::chain_by_name("devnode");
-        assert_eq!(find_difference(&plan, &plan, chain), None);
-
-        let mut saved = plan.clone();
-        saved.network.overrides.chain_id = Some("x;id".to_owned());
-        assert!(
-            find_difference(&plan, &saved, chain)
-                .unwrap()
-                .contains("special characters")
-        );
-        assert_eq!(
-            find_difference(&saved, &saved, chain),
-            None,
-            "the scenario states the ID"
-        );
-
-        let mut saved = plan.clone();
-        saved.network.overrides.genesis_source = Some(GenesisSource {
-            path: "/etc/passwd".into(),
-            size: 1,
-        });
-        assert!(
-            find_difference(&plan, &saved, chain)
-                .unwrap()
-                .contains("`genesis.from`")
-        );
-    }
-}
+mod tests;

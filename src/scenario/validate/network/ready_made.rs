@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 use trialnet_chain::{Chain, ReadyMadeHome};
 use trialnet_model::codes::scenario as code;
+use trialnet_model::files::text;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Action, Condition, Expect, Keys, Network, Node, Plan, Role, Step, count};
 use trialnet_template::Variables;
@@ -36,6 +37,11 @@ pub(super) fn apply_directories(plan: &mut Plan, chain: &dyn Chain, keys: &raw::
             let Some(mut home) = read_directory(chain, &path, &to, &from.at, out) else {
                 break;
             };
+            if let Err(message) = check_signing_state(chain, network, &path, &to) {
+                let help = "save the file as UTF-8 without a byte order mark, or delete it to sign from height 0";
+                out.report(code::DATA, &from.at, message, "this directory", help);
+                break;
+            }
             // The keys and the genesis are those of another network.
             if data.0.convert.is_some() {
                 home = ReadyMadeHome::default();
@@ -120,6 +126,30 @@ fn read_directory(
         Ok(home) => Some(home),
         Err(message) => out.reject(code::DATA, span, message, "this directory", help),
     }
+}
+
+/// Checks the JSON files with the signing state in the directory at `path`, which is copied to `to`. Users reset them by
+/// hand, and a node gets them byte for byte.
+fn check_signing_state(chain: &dyn Chain, network: &Network, path: &Path, to: &str) -> Result<(), String> {
+    for file in chain.definition(network).signing_state.unwrap_or_default() {
+        let Ok(relative) = Path::new(&file).strip_prefix(to) else {
+            continue;
+        };
+        let file = path.join(relative);
+        if file.extension() != Some("json".as_ref()) {
+            continue;
+        }
+        let Ok(content) = text::open(&file).and_then(|file| text::read_bytes(file, text::MAX_TOML)) else {
+            continue;
+        };
+        if content.starts_with("\u{FEFF}".as_bytes()) {
+            return Err(format!("{} begins with a byte order mark", file.display()));
+        }
+        if let Err(error) = serde_json::from_slice::<serde_json::Value>(&content) {
+            return Err(format!("{} is not valid JSON: {error}", file.display()));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a subdirectory of `path` that has a genesis, as the Cosmos SDK's `node0/simd`.

@@ -148,3 +148,22 @@ fn a_definition_copies_directories_and_binary_files_without_rendering_them() {
     assert_eq!(files["key"], files["config/node_key.json"]);
     assert!(String::from_utf8_lossy(&files["key"]).contains(&key(1, true)));
 }
+
+#[test]
+fn a_signing_state_that_the_node_cannot_parse_is_named() {
+    let (dir, _) = load("chain = 'cometbft'\nvalidators = 2");
+    let file = dir.path().join("scenario.toml");
+    std::fs::create_dir(dir.path().join("node1/data")).unwrap();
+    for data in [DATA, "groups.validator.data = { from = './node1/data', to = 'data' }"] {
+        std::fs::write(&file, format!("[network]\nchain = 'cometbft'\nvalidators = 2\n{data}")).unwrap();
+        let load_with = |content: &str| {
+            std::fs::write(dir.path().join("node1/data/priv_validator_state.json"), content).unwrap();
+            let errors = crate::load(&file, &options()).err()?;
+            Some(errors.problems()[0].message.clone())
+        };
+        assert_eq!(load_with("{ \"height\": \"0\" }\r\n"), None);
+        let marked = load_with("\u{FEFF}{}").unwrap();
+        assert!(marked.ends_with("priv_validator_state.json begins with a byte order mark"));
+        assert!(load_with("").unwrap().contains("is not valid JSON"));
+    }
+}

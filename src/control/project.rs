@@ -1,30 +1,25 @@
-//! Selects the run for a command that changes it. Without a name, that is never the run of another project.
+//! Selects a run by its project: the Git repository, or else the directory, in which it was started.
 
 use std::path::{Path, PathBuf};
 
-use itertools::Itertools as _;
-use trialnet_control::RunHandle;
-use trialnet_control::api::ControlError;
-use trialnet_model::env;
 use trialnet_model::error::InfraCode;
 
-/// Connects to the run with this `name`. Without one, connects to the run that `TRIALNET_CONTROL` names, or else to the
-/// only one of the current project.
+use crate::api::ControlError;
+use crate::client::{NOTHING_RUNS, RunHandle, describe, describe_runs};
+
+/// Connects to the only run of the current project.
 ///
 /// # Errors
 /// `infra/run-not-found`, which lists the runs of other projects, or `infra/run-ambiguous`.
-pub(super) async fn find_run(name: Option<&str>) -> Result<RunHandle, ControlError> {
-    if name.is_some() || env::var(env::CONTROL).is_some() {
-        return RunHandle::find(name).await;
-    }
+pub(crate) async fn find_only_run() -> Result<RunHandle, ControlError> {
     let runs = RunHandle::list().await?;
     if runs.is_empty() {
-        return RunHandle::find(None).await;
+        return Err(ControlError::new(InfraCode::RunNotFound, NOTHING_RUNS));
     }
     let (mut own, mut others) = (Vec::new(), Vec::new());
     for run in runs {
         let directory = find_start_directory(&run).await;
-        if is_current(&directory) {
+        if is_in_current_project(&directory) {
             own.push(run);
         } else {
             others.push(format!("{} in {}", describe(&run), directory.display()));
@@ -38,17 +33,10 @@ pub(super) async fn find_run(name: Option<&str>) -> Result<RunHandle, ControlErr
             Err(ControlError::new(InfraCode::RunNotFound, message))
         }
         _ => {
-            let message = format!(
-                "several runs match; name one of {}",
-                own.iter().map(describe).join(", ")
-            );
+            let message = format!("several runs match; name one of {}", describe_runs(&own));
             Err(ControlError::new(InfraCode::RunAmbiguous, message))
         }
     }
-}
-
-fn describe(run: &RunHandle) -> String {
-    format!("{} (run {})", run.info().scenario, run.info().run)
 }
 
 /// Returns the directory in which a run was started, or its run directory if it does not tell.
@@ -58,7 +46,8 @@ async fn find_start_directory(run: &RunHandle) -> PathBuf {
 }
 
 /// Returns whether `directory` belongs to the project of the current directory.
-pub(super) fn is_current(directory: &Path) -> bool {
+#[must_use]
+pub fn is_in_current_project(directory: &Path) -> bool {
     find_root(directory) == find_root(&std::env::current_dir().unwrap_or_default())
 }
 
