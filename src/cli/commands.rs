@@ -1,5 +1,6 @@
 //! The command line. Each submodule defines one command's arguments and the function that runs the command.
 
+mod backend_flags;
 mod catalog;
 mod chain;
 mod context;
@@ -7,6 +8,7 @@ mod doctor;
 mod exec;
 mod explain;
 mod explore;
+mod failed;
 mod faults;
 pub mod files;
 mod gc;
@@ -42,6 +44,7 @@ use trialnet_model::env;
 use trialnet_report::exit;
 use trialnet_report::ui::{Color, Ui};
 
+pub(crate) use self::backend_flags::parse;
 use self::context::Context;
 
 /// Trialnet: a declarative test-network harness for blockchains.
@@ -153,7 +156,8 @@ pub(crate) enum Command {
     Report(report::ReportArgs),
     /// Merge the results of a suite's shards into one report.
     ///
-    /// The exit code is that of the whole suite, and at best 102 if a shard is missing or did not finish.
+    /// The exit code is that of the whole suite, and at best 102 if a shard is missing or did not finish. Shards that
+    /// ran different scenarios, parameters or binaries are refused.
     Merge(merge::MergeArgs),
     /// Search for bugs with generated configurations and faults.
     ///

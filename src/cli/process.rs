@@ -23,7 +23,6 @@ use trialnet_report::exit;
 use trialnet_report::ui::{Color, Ui};
 use trialnet_rpc::ClientFactory;
 
-use crate::commands::Cli;
 use crate::error::CommandError;
 
 /// The default for `TRIALNET_LOG`. It silences the kube client, which logs expected failures such as a 404 as errors.
@@ -83,7 +82,7 @@ fn parse_internal(args: &[OsString]) -> Option<Result<Internal, clap::Error>> {
 
 /// Parses a command line, and runs its command with signal handling.
 pub(crate) fn run_cli(args: &[OsString]) -> ExitCode {
-    let parsed = Cli::try_parse_from(args);
+    let parsed = crate::commands::parse(args);
     let ui = Ui::new(parsed.as_ref().map_or(Color::Auto, |cli| cli.color));
     let code = match parsed {
         Ok(cli) => run_main(&ui, cli.command.interrupt_message(), async |exe, cancel| {

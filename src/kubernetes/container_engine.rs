@@ -83,6 +83,18 @@ pub(crate) async fn inspect(engine: &str, name: &str) -> Result<Container, Comma
     Ok(Container(containers.into_iter().next().unwrap_or_default()))
 }
 
+/// Returns the SHA-256 that identifies `image` in the host's container engine; `None` if that does not have it.
+pub async fn read_image_id(image: &str) -> Option<String> {
+    let engine = trialnet_tasks::spawn_blocking(command).await.ok()?;
+    let printed = Invocation::new(
+        engine,
+        &["image", "inspect", "--format", "{{.Id}}", "--", image],
+        TIMEOUT,
+    )
+    .output();
+    Some(printed.await.ok()?.trim().trim_prefix("sha256:").to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

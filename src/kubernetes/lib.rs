@@ -42,6 +42,7 @@ pub use kube::Client;
 
 pub use self::api::{access, inspect, logs, port_forward, storage, watch};
 pub use self::clusters::create_deployer;
+pub use self::container_engine::read_image_id;
 pub use self::faults::agents::check_installed as check_installed_agents;
 pub use self::faults::capabilities;
 pub use self::lifecycle::{dry_run, gc, kube_nodes, node_agents, reaper, teardown};

@@ -25,7 +25,7 @@ use crate::verdict::Report;
 use crate::{Plan, json};
 
 /// The version of the files that this release writes. It is independent of the scenario language's.
-pub const STORED_FORMAT: u32 = 3;
+pub const STORED_FORMAT: u32 = 4;
 /// The first version. Files of that time which state no version have it too.
 const FIRST_FORMAT: u32 = 2;
 

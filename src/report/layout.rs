@@ -7,6 +7,7 @@
 //! | `plan.json` | the resolved plan at the start; sent steps are in the records |
 //! | `records.jsonl` | one record per line, written unbuffered |
 //! | `verdict.json`, `junit.xml`, `report.html` | written atomically at the end |
+//! | `journal.jsonl` | unless the run is part of a suite: its identity and its result, for `--failed` |
 //! | `logs/` | node output, as `<node>.<component>.log` |
 //! | `log-times.tsv` | when each log reached which length, so that every line has a time |
 //! | `diagnostics/` | if the chain failed: the responses to its diagnostic requests, as `<node>/<name>` |
@@ -32,7 +33,9 @@ pub const VERDICT: &str = "verdict.json";
 pub const JUNIT: &str = "junit.xml";
 /// The index page in the directory of a suite, which also has its run directories.
 pub const SUITE_INDEX: &str = "index.html";
-/// The file in the directory of a suite that lists its runs.
+/// The file with the runs of a `trialnet run` command, in the directory of its suite or of its single run.
+pub const JOURNAL: &str = "journal.jsonl";
+/// The file that lists the runs of a suite of format 3.
 pub const SUITE_MANIFEST: &str = "suite.json";
 /// The name of the subdirectory of a run directory that holds the nodes' logs.
 pub const LOGS: &str = "logs";
@@ -51,7 +54,7 @@ pub enum RunDirError {
     /// The directory has no `plan.json`.
     #[error("{} contains no {PLAN}", .0.display())]
     NoPlan(PathBuf),
-    /// `plan.json`, `verdict.json` or `suite.json` is invalid.
+    /// `plan.json`, `verdict.json`, `suite.json` or the first line of a journal is invalid.
     #[error("{} is invalid", .path.display())]
     BadPlan {
         /// The path of the rejected file.
@@ -62,7 +65,7 @@ pub enum RunDirError {
     /// The directory has no `records.jsonl`.
     #[error("{} contains no {RECORDS}", .0.display())]
     NoRecords(PathBuf),
-    /// A line of `records.jsonl` is not a valid record.
+    /// A line of `records.jsonl` or of a journal is not a valid record.
     #[error("line {line} of {} is not a valid record", .path.display())]
     BadRecord {
         /// The path of the rejected file.

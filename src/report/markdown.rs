@@ -36,10 +36,11 @@ pub fn row(result: &RunResult) -> String {
     )
 }
 
-/// Returns what follows the last [`row`]: the rows of the runs without a result, and then the release notes.
+/// Returns what follows the last [`row`]: the rows of the runs without a result, the notes and the release notes.
 #[must_use]
 pub fn ending(suite: &Suite) -> String {
     let mut parts = vec![rows_without_result(suite)];
+    parts.extend(suite.notes.iter().map(|note| format!("\nNote: {}\n", as_code(note))));
     for result in &suite.results {
         let report = &result.last.report;
         for upgrade in report

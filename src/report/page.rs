@@ -21,7 +21,7 @@ use trialnet_model::definition::Definition;
 use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Outcome, ScenarioPlan};
 
-use crate::layout::{LOGS, RunDirError, SUITE_INDEX, SUITE_MANIFEST};
+use crate::layout::{JOURNAL, LOGS, PLAN, RunDirError, SUITE_INDEX, SUITE_MANIFEST};
 use crate::logs::{LogIndex, MAX_REPORT_BYTES};
 use crate::outcome::check_outcome;
 use crate::stored_run::{RunProgress, StoredRun};
@@ -72,10 +72,11 @@ pub fn page(run_dir: &Path) -> Result<String, RunDirError> {
     Ok(html(&document, run.plan.name()))
 }
 
-/// Returns whether the run's parent directory is that of a suite which has selected its scenario.
+/// Returns whether the run's parent directory is that of a suite.
 fn is_in_suite(run: &StoredRun) -> bool {
-    let manifest = std::fs::read_to_string(run.path.join("..").join(SUITE_MANIFEST));
-    manifest.is_ok_and(|manifest| manifest.contains(&json!(run.plan.name()).to_string()))
+    let parent = run.path.join("..");
+    let has_file = [JOURNAL, SUITE_MANIFEST].iter().any(|name| parent.join(name).is_file());
+    has_file && !parent.join(PLAN).exists()
 }
 
 /// Adds the files in `directory` and its subdirectories that are not empty, sorted by name.

@@ -1,26 +1,32 @@
 //! The results of several runs: a line for each, the failures in full, one JUnit file and one index page.
 
+mod failures;
+mod fold;
+mod identity;
+mod journal;
+#[cfg(test)]
+mod journal_tests;
 mod merge;
+mod migration;
 mod shard;
-mod stored;
 mod totals;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::io::Error;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 use trialnet_model::duration::format_seconds;
-use trialnet_model::plan::secrets;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{ScenarioPlan, count};
+use trialnet_model::{Ms, ScenarioPlan, count};
 
+pub use self::failures::{Failure, read_failures, read_project_failures};
+pub use self::identity::{Checksums, RunIdentity, RunParameter, SelectedRun, portable_path};
+pub use self::journal::{Journal, NotRun, OWN_DIR, SuiteEnd};
 pub use self::merge::{MergeError, Shards};
 pub use self::shard::Shard;
-pub use self::stored::{FailedRun, NotRun, SelectedRun, SuiteEnd, read_failed_runs};
 use crate::layout::{JUNIT, SUITE_INDEX};
 use crate::outcome::{OutcomeMismatch, check_outcome, effective_verdict};
 use crate::run_dir::{short_path, write_atomically};
@@ -29,7 +35,7 @@ use crate::text::{prefixed, wrap};
 use crate::time::wall_time;
 use crate::ui::annotation::Annotation;
 use crate::ui::paint;
-use crate::{exit, finding, junit, page};
+use crate::{finding, junit, page};
 
 /// The number of lines that a failure may fill, however long the suite's output is.
 const MIN_FAILURE_LINES: usize = 10;
@@ -43,11 +49,14 @@ pub struct Attempt {
     pub dir: PathBuf,
     /// Its verdict and evidence.
     pub report: Report,
+    /// Whether other runs took the CPU time that it needed, so that it was repeated alone.
+    pub was_starved: bool,
 }
 
 impl Attempt {
     /// Returns the name of the run directory within that of the suite.
-    fn dir_name(&self) -> String {
+    #[must_use]
+    pub fn dir_name(&self) -> String {
         self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 }
@@ -71,9 +80,9 @@ pub struct RunResult {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Status {
-    /// The run passed at its first attempt.
+    /// The run passed at its first attempt that was not starved.
     Passed,
-    /// The run had the result that its `outcome` expects at its first attempt.
+    /// The run had the result that its `outcome` expects at its first attempt that was not starved.
     ExpectedFailure,
     /// The run had its expected result, but only after a retry.
     Flaky,
@@ -116,12 +125,18 @@ impl RunResult {
     pub fn status(&self) -> Status {
         let report = &self.last.report;
         match effective_verdict(&self.plan, report) {
-            Verdict::Passed if !self.retried.is_empty() => Status::Flaky,
+            Verdict::Passed if self.count_retries() > 0 => Status::Flaky,
             Verdict::Passed if report.verdict == Verdict::Passed => Status::Passed,
             Verdict::Passed => Status::ExpectedFailure,
             verdict if finding::blames_chain(verdict) => Status::Failed,
             _ => Status::Error,
         }
+    }
+
+    /// Returns how many of `--retries` the run has used.
+    #[must_use]
+    pub fn count_retries(&self) -> usize {
+        self.retried.iter().filter(|attempt| !attempt.was_starved).count()
     }
 
     /// Returns how the run differs from its `outcome`; `None` if it does not, or has none.
@@ -140,11 +155,12 @@ impl RunResult {
             (_, Some(OutcomeMismatch::Incomplete(_, class))) => class.to_string(),
             _ => verdict.to_string(),
         };
-        let firsts = self
-            .retried
-            .iter()
-            .filter_map(|attempt| attempt.report.findings.first());
-        let codes = firsts.map(|finding| finding.code.as_str()).unique().join(", ");
+        let mut reasons = Vec::new();
+        for attempt in &self.retried {
+            reasons.extend(attempt.was_starved.then_some("starved"));
+            reasons.extend(attempt.report.findings.first().map(|finding| finding.code.as_str()));
+        }
+        let codes = reasons.into_iter().unique().join(", ");
         match self.retried.len() {
             0 => text,
             retries => format!("{text} on attempt {} ({codes})", retries + 1),
@@ -172,8 +188,10 @@ impl RunResult {
     pub fn format_line(&self, position: &str, width: usize) -> String {
         let code = self.last.report.findings.first().map(|finding| finding.code);
         let note = match self.status() {
-            Status::Passed => String::new(),
-            Status::Flaky | Status::Error if !self.retried.is_empty() => format!(": {}", self.describe_verdict()),
+            Status::Passed if self.retried.is_empty() => String::new(),
+            Status::Passed | Status::Flaky | Status::Error if !self.retried.is_empty() => {
+                format!(": {}", self.describe_verdict())
+            }
             _ => format!(": {}{}", self.describe_verdict(), prefixed(": ", code)),
         };
         self.format_with_label(&self.status().label(), position, &note, width)
@@ -190,8 +208,9 @@ impl RunResult {
     /// Returns the line that announces that other runs have starved the last attempt, which is repeated alone.
     #[must_use]
     pub fn format_starved_line(&self, position: &str, width: usize) -> String {
-        let note = ": starved by other runs; it will be repeated alone";
-        self.format_with_label(&paint::dim("AGAIN"), &" ".repeat(position.len()), note, width)
+        let code = self.last.report.findings.first().map(|finding| finding.code);
+        let note = format!(": starved, so it is repeated alone{}", prefixed(": ", code));
+        self.format_with_label(&paint::dim("AGAIN"), &" ".repeat(position.len()), &note, width)
     }
 
     fn format_with_label(&self, label: &str, position: &str, note: &str, width: usize) -> String {
@@ -223,9 +242,13 @@ impl RunResult {
     /// Returns the result as JSON. `report` has the format of `verdict.json`.
     #[must_use]
     pub fn to_json(&self) -> Value {
-        let attempt = |Attempt { dir, report }: &Attempt| {
+        let attempt = |Attempt {
+                           dir,
+                           report,
+                           was_starved,
+                       }: &Attempt| {
             let code = report.findings.first().map(|finding| finding.code.as_str());
-            json!({ "dir": dir.to_string_lossy(), "verdict": report.verdict, "code": code })
+            json!({ "dir": dir.to_string_lossy(), "verdict": report.verdict, "code": code, "starved": was_starved })
         };
         json!({
             "name": self.name,
@@ -242,7 +265,7 @@ impl RunResult {
     }
 }
 
-/// The runs of one command.
+/// The runs of one command, as [`Journal::fold`] finds them.
 #[derive(Debug, Default)]
 pub struct Suite {
     /// The directory that has the run directories, the JUnit file and the index page.
@@ -255,14 +278,18 @@ pub struct Suite {
     pub results: Vec<RunResult>,
     /// The runs that were selected, but have no result.
     pub not_run: Vec<NotRun>,
-    /// `None` until the suite [has finished](Self::finish).
-    pub end: Option<SuiteEnd>,
+    /// How repeated runs differ from the failures that they repeat.
+    pub notes: Vec<String>,
+    /// The most severe code of the command and of its runs.
+    pub exit_code: u8,
+    /// See [`SuiteEnd::wall_time`].
+    pub wall_time: Ms,
 }
 
 /// A run whose scenario has a `skip`.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Skipped<'a> {
-    /// See [`SelectedRun::name`].
+    /// See [`RunIdentity::name`].
     pub name: &'a str,
     /// The scenario file.
     pub file: &'a str,
@@ -281,37 +308,13 @@ impl Suite {
     #[must_use]
     pub fn skipped(&self) -> Vec<Skipped<'_>> {
         let mut skipped = Vec::new();
-        for SelectedRun { name, file, skip, .. } in self.own_runs() {
+        for SelectedRun { identity, skip, .. } in self.own_runs() {
+            let RunIdentity { name, file, .. } = identity;
             if let Some(reason) = skip {
                 skipped.push(Skipped { name, file, reason });
             }
         }
         skipped
-    }
-
-    /// Ends the suite, and puts its results in the order of the selection.
-    pub fn finish(&mut self, mut end: SuiteEnd) {
-        // One shard may have nothing to run, but a suite whose runs are all skipped has not passed.
-        if self.selected.iter().all(|run| run.skip.is_some()) {
-            end.exit_code = exit::worst([end.exit_code, exit::NOTHING_SELECTED]);
-        }
-        self.end = Some(end);
-        self.not_run = secrets::current().mask_value(std::mem::take(&mut self.not_run));
-        let runs = self
-            .selected
-            .iter()
-            .map(|run| (Path::new(&run.file), run.name.as_str()));
-        let positions: BTreeMap<_, usize> = runs.zip(0..).collect();
-        self.results.sort_by_cached_key(|result| {
-            let run = (result.file.as_path(), result.last.report.scenario.as_str());
-            positions.get(&run).copied()
-        });
-    }
-
-    /// Returns the exit code of a suite that has finished.
-    #[must_use]
-    pub fn exit_code(&self) -> u8 {
-        self.end.map_or(exit::INCONCLUSIVE, |end| end.exit_code)
     }
 
     /// Returns the document that `--json` prints.
@@ -322,6 +325,7 @@ impl Suite {
             "runs": self.results.iter().map(RunResult::to_json).collect_vec(),
             "not_run": self.not_run,
             "skipped": self.skipped(),
+            "notes": self.notes,
         })
     }
 
@@ -338,7 +342,7 @@ impl Suite {
         let lines = layout.lines.map(|_| share.max(MIN_FAILURE_LINES) - 3);
         let layout = Layout { lines, ..layout };
         let section = |result: &&RunResult| {
-            let Attempt { dir, report } = &result.last;
+            let Attempt { dir, report, .. } = &result.last;
             let title = format!(
                 "{}: {}{}",
                 result.name,
@@ -353,14 +357,13 @@ impl Suite {
         failures.iter().map(section).collect()
     }
 
-    /// Writes the JUnit file, the index page and `suite.json` to the suite's directory.
+    /// Writes the JUnit file and the index page to the suite's directory.
     ///
     /// # Errors
     /// On an I/O error.
     pub fn write_reports(&self) -> std::io::Result<()> {
         write_atomically(&self.dir.join(JUNIT), self.junit().map_err(Error::other)?.as_bytes())?;
-        write_atomically(&self.dir.join(SUITE_INDEX), self.index().as_bytes())?;
-        self.write_manifest()
+        write_atomically(&self.dir.join(SUITE_INDEX), self.index().as_bytes())
     }
 
     fn junit(&self) -> Result<String, quick_junit::SerializeError> {
@@ -369,7 +372,7 @@ impl Suite {
             for suite in &mut suites {
                 suite.name = suite.name.replacen(result.plan.name(), &result.name, 1).into();
             }
-            if result.status() == Status::Flaky {
+            if result.status().is_success() && !result.retried.is_empty() {
                 let retried = result.retried.iter().map(|attempt| &attempt.report);
                 suites[0].add_test_case(junit::flaky_case(
                     result.plan.name(),
@@ -386,7 +389,7 @@ impl Suite {
         let skipped = self.skipped().into_iter();
         let skipped = skipped.map(|run| junit::skipped_suite(run.name, run.reason));
         let suites = self.results.iter().flat_map(of_result).chain(not_run).chain(skipped);
-        junit::xml(suites, self.end.unwrap_or_default().wall_time)
+        junit::xml(suites, self.wall_time)
     }
 
     fn index(&self) -> String {
@@ -414,6 +417,7 @@ impl Suite {
             "runs": worst_first.map(row).collect_vec(),
             "not_run": self.not_run,
             "skipped": self.skipped(),
+            "notes": self.notes,
         });
         crate::html::render(&self.count_statuses(), include_str!("html/suite.html"), &context, None)
     }
@@ -421,10 +425,11 @@ impl Suite {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use trialnet_model::{Ms, Outcome};
+    use trialnet_model::Outcome;
     use trialnet_samples::run as sample;
 
     use super::*;
+    use crate::exit;
     use crate::ui::Ui;
 
     /// Returns the result of a run of the sample plan that has ended with `report`.
@@ -435,11 +440,15 @@ pub(crate) mod tests {
             file: "kill-one.toml".into(),
             plan: sample::plan().into(),
             retried: Vec::new(),
-            last: Attempt { dir, report },
+            last: Attempt {
+                dir,
+                report,
+                was_starved: false,
+            },
         }
     }
 
-    fn with_verdict(verdict: Verdict) -> Report {
+    pub(crate) fn with_verdict(verdict: Verdict) -> Report {
         let mut reports = sample::every_verdict().into_iter();
         reports.find(|report| report.verdict == verdict).unwrap()
     }
@@ -513,10 +522,8 @@ pub(crate) mod tests {
                 flaky,
                 result(with_verdict(Verdict::LivenessFailed)),
             ],
-            end: Some(SuiteEnd {
-                exit_code: exit::SCENARIO_FAILED,
-                wall_time: Ms::secs(75),
-            }),
+            exit_code: exit::SCENARIO_FAILED,
+            wall_time: Ms::secs(75),
             ..Suite::default()
         };
         let lines = suite.results.iter().zip(1..);

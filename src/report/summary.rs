@@ -138,6 +138,7 @@ pub(crate) fn details(
 ) -> Vec<String> {
     let replay = run_dir.join(REPLAY);
     let file = if replay.is_file() { &replay } else { file };
+    let is_copy = file.parent() == Some(run_dir);
     let mut lines = Vec::new();
     for network in plan.networks() {
         let Some(own) = report.of_network(network) else {
@@ -154,7 +155,10 @@ pub(crate) fn details(
         let section = match own.verdict {
             // The failure of another network has stopped this one.
             verdict if plan.is_combined() && verdict != Verdict::Passed && own.findings.is_empty() => Vec::new(),
-            _ => render(own, network, (file, &run_dir), &logs, layout),
+            _ => {
+                let reproduce = reproduce_command(file, is_copy, own, network);
+                render(own, network, (&reproduce, &run_dir), &logs, layout)
+            }
         };
         if let Some(name) = network.network_name().filter(|_| !section.is_empty()) {
             lines.extend((!lines.is_empty()).then(String::new));
@@ -207,7 +211,13 @@ fn verdict_lines(report: &Report, plan: &ScenarioPlan, width: usize) -> Vec<Stri
 }
 
 /// Renders the details of one network.
-fn render(report: &Report, plan: &Plan, (file, run_dir): (&Path, &Path), logs: &Quotes, layout: Layout) -> Vec<String> {
+fn render(
+    report: &Report,
+    plan: &Plan,
+    (reproduce, run_dir): (&str, &Path),
+    logs: &Quotes,
+    layout: Layout,
+) -> Vec<String> {
     let lines = Vec::new();
     let mut summary = Summary {
         report,
@@ -235,7 +245,7 @@ fn render(report: &Report, plan: &Plan, (file, run_dir): (&Path, &Path), logs: &
         ending.push_unwrapped("records", run_dir.join(RECORDS).display());
     }
     if is_full || !has_passed {
-        ending.push_unwrapped("reproduce", reproduce_command(file, report, plan));
+        ending.push_unwrapped("reproduce", reproduce);
     }
     if let Some(first) = report.findings.first() {
         ending.push_unwrapped("explain", format!("trialnet explain {}", first.code));

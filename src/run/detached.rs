@@ -236,6 +236,7 @@ async fn run_order(order: Order, messages: &mpsc::UnboundedSender<Message>) -> R
         text,
         warnings: Diagnostics::default(),
         chains: trialnet_chains::Registry::current(),
+        included_files: Vec::new(),
     };
     let launch = Launch::prepare(loaded, options, detachment.mode)?;
     let live = Arc::clone(&launch.live);

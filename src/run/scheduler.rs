@@ -7,6 +7,7 @@
 mod admission;
 mod demand;
 mod host;
+mod starvation;
 #[cfg(test)]
 mod tests;
 
@@ -17,11 +18,10 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{Notify, OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 use tokio::time::{Instant, timeout_at};
 use trialnet_kubernetes::provider::Flags;
-use trialnet_model::ScenarioPlan;
-use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Event, Phase, Record};
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::Report;
+use trialnet_model::{Ms, ScenarioPlan};
 use trialnet_report::exit;
 
 pub use self::admission::MAX_RUNS;
@@ -29,6 +29,7 @@ use self::admission::{Cluster, Stage, Tenant, Tenants};
 pub use self::demand::Demand;
 use self::demand::{Access, Claim, Requests};
 use self::host::{HostMeter, Meter, Spare};
+use self::starvation::Waits;
 
 /// The kubelet's default `maxPods` of 110, less the pods of Kubernetes itself.
 pub const PODS_PER_KUBE_NODE: usize = 100;
@@ -170,7 +171,7 @@ impl Scheduler {
             demand,
             stage: Stage::Starting,
             had_neighbors: !tenants.runs.is_empty(),
-            has_waited: false,
+            waits: Waits::default(),
         };
         tenants.runs.insert(id, tenant);
     }
@@ -180,26 +181,34 @@ impl Slot {
     /// Takes note of an event of the run. The next run may be waiting for this one to become ready.
     pub fn observe(&self, event: &Event) {
         let Event::Record(timed) = event else { return };
+        if let Some(run) = lock(&self.shared.tenants).runs.get_mut(&self.id)
+            && run.stage != Stage::TearingDown
+        {
+            run.waits.advance(timed.at);
+        }
         match &timed.record {
             Record::Ready => self.enter(Stage::Running),
             Record::Phase(Phase::TearingDown) => self.enter(Stage::TearingDown),
-            Record::CpuWait { .. } => self.note_wait(),
-            Record::PollDelay { by, interval } if by > interval => self.note_wait(),
+            Record::CpuWait { wait, .. } => self.note_wait(wait.waited),
+            Record::PollDelay { by, interval } if by > interval => self.note_wait(*by),
             _ => {}
         }
     }
 
-    /// Whether other runs may be why this one has ended without a result about the chain. It should then be repeated
-    /// alone. A failure of the chain always stands, because the judge has already allowed for starvation.
+    /// Whether a shortage that was measured beside other runs explains why this one has no result about the chain. It
+    /// should then be repeated alone. A failure of the chain always stands, because the judge has already allowed for starvation.
     #[must_use]
     pub fn was_starved(&self, plan: &ScenarioPlan, report: &Report) -> bool {
         if !exit::is_retryable(exit::for_outcome(plan, report)) {
             return false;
         }
-        let is_overloaded = report.findings.iter().any(|finding| shows_overload(finding.code));
         let tenants = lock(&self.shared.tenants);
         let run = &tenants.runs[&self.id];
-        run.had_neighbors && (run.has_waited || is_overloaded)
+        run.had_neighbors
+            && report
+                .findings
+                .first()
+                .is_some_and(|finding| run.waits.explain(finding))
     }
 
     fn enter(&self, stage: Stage) {
@@ -209,12 +218,14 @@ impl Slot {
         self.shared.changed.notify_one();
     }
 
-    fn note_wait(&self) {
+    fn note_wait(&self, length: Ms) {
         let mut tenants = lock(&self.shared.tenants);
         let Some(run) = tenants.runs.get_mut(&self.id) else {
             return;
         };
-        run.has_waited = true;
+        if run.stage != Stage::TearingDown {
+            run.waits.add(length);
+        }
         // Nodes that start together always wait for each other.
         if run.stage == Stage::Running {
             tenants.last_starvation = Some(Instant::now());
@@ -227,24 +238,4 @@ impl Drop for Slot {
         lock(&self.shared.tenants).runs.remove(&self.id);
         self.shared.changed.notify_one();
     }
-}
-
-/// Whether a finding can come from a shortage on the host or in the cluster, even if no process has waited for a CPU.
-const fn shows_overload(code: FindingCode) -> bool {
-    matches!(
-        code,
-        FindingCode::EvidenceStarved
-            | FindingCode::EvidenceGap
-            | FindingCode::EvidenceLoadShort
-            | FindingCode::Infra(
-                InfraCode::StartTimeout
-                    | InfraCode::JobTimeout
-                    | InfraCode::FaultFailed
-                    | InfraCode::AgentTimeout
-                    | InfraCode::SupervisorTimeout
-                    | InfraCode::OutOfMemory
-                    | InfraCode::OutOfFileDescriptors
-                    | InfraCode::DiskFull
-            )
-    )
 }

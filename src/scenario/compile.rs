@@ -1,6 +1,7 @@
 //! Compiles a parsed scenario: expands its `[matrix]`, and validates each run.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use toml::de::DeTable;
 use trialnet_chain::ChainSet;
@@ -26,6 +27,8 @@ pub struct LoadedScenario {
     pub warnings: Diagnostics,
     /// The chains that the scenario was validated with.
     pub chains: &'static ChainSet,
+    /// The files that validation has read, such as a chain definition, without the scenario and its base files.
+    pub included_files: Vec<PathBuf>,
 }
 
 impl LoadedScenario {
@@ -44,6 +47,7 @@ pub(crate) struct Compiled {
     pub(crate) plans: Vec<ScenarioPlan>,
     pub(crate) warnings: Diagnostics,
     chains: &'static ChainSet,
+    included_files: Vec<PathBuf>,
 }
 
 impl Compiled {
@@ -56,6 +60,7 @@ impl Compiled {
                 text: text.to_owned(),
                 warnings: self.warnings.clone(),
                 chains: self.chains,
+                included_files: self.included_files.clone(),
             });
         }
         runs
@@ -99,6 +104,7 @@ pub(crate) fn compile<'a>(root: DeTable<'a>, source: &'a Source, options: &Optio
         plans,
         warnings: diagnostics,
         chains: options.chains,
+        included_files: source.named_paths(),
     })
 }
 

@@ -22,6 +22,7 @@ use trialnet_chain::ChainSet;
 use self::params::Assignments;
 use crate::diag::Problem;
 use crate::names::{MAX_SCENARIO_NAME, suggest_name};
+use crate::origin::relocate;
 use crate::paths::make_paths_absolute;
 use crate::raw::{self, Case};
 use crate::source::Source;
@@ -49,6 +50,7 @@ pub(crate) fn read_document<'a>(
     }
     // This comes first, because `assign` loses the spans that tell which file has set a parameter's default.
     if paths == Paths::Absolute {
+        relocate(&mut root, source, &std::env::current_dir().unwrap_or_default());
         make_paths_absolute(&mut root, source);
     }
     params::assign(&mut root, assignments, out);

@@ -2,11 +2,16 @@
 //!
 //! So a scenario that is not selected may need another backend, or a parameter that has no value on this host.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
+use trialnet_model::record::reading::text_of;
 
+use crate::compose::bases::read_scenario;
 use crate::compose::params::{Assignments, read_values};
 use crate::compose::substitute::substitute;
 use crate::compose::{Paths, read_document};
@@ -33,6 +38,20 @@ pub struct RunOutline {
     pub skip: Option<String>,
     /// The names of the scenario's parameters.
     pub params: Vec<String>,
+    /// The parameters that have a value, by name, without the secret ones and those of the `[matrix]`.
+    pub values: BTreeMap<String, ParamValue>,
+    /// The SHA-256 checksum of what the run does. It is the same in any directory, under any name, and with any
+    /// parameters outside the `[matrix]`.
+    pub hash: String,
+}
+
+/// The value of a parameter in one run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ParamValue {
+    /// The text that `--set` takes for it.
+    pub text: String,
+    /// Whether the value comes from `--set` or the environment, and not from the scenario.
+    pub is_given: bool,
 }
 
 /// Returns the runs of `file`, whose content is `text`. A `seed` replaces the seeds of its `[matrix]`.
@@ -51,10 +70,41 @@ pub fn outline(file: &Path, text: &str, assignments: &Assignments, seed: Option<
     if !has_known_keys || !has_network || !problems.is_empty() {
         return None;
     }
-    cases.iter().enumerate().map(outline_case).collect()
+    let mut given: Vec<String> = assignments.keys().cloned().collect();
+    if cases[0].root.contains_key("params") {
+        given.extend(find_set_variables(&Source::new(source.name(), text)));
+    }
+    let cases = cases.iter().enumerate();
+    cases
+        .map(|(position, case)| outline_case(position, case, &given))
+        .collect()
 }
 
-fn outline_case((position, case): (usize, &Case<'_>)) -> Option<RunOutline> {
+/// Returns the names of the parameters whose environment variable has a value.
+fn find_set_variables(source: &Source) -> Vec<String> {
+    let root = read_scenario(source, &mut Vec::new()).unwrap_or_default();
+    let params = root.get("params").and_then(|params| params.get_ref().as_table());
+    let mut names = Vec::new();
+    for (name, parameter) in params.into_iter().flatten() {
+        if let Some(variable) = parameter.get_ref().get("env").and_then(|env| env.get_ref().as_str())
+            && std::env::var_os(variable).is_some_and(|value| !value.is_empty())
+        {
+            names.push(name.get_ref().to_string());
+        }
+    }
+    names
+}
+
+fn hash_case(case: &Case<'_>) -> String {
+    let mut keys = case.root.clone();
+    for key in ["name", "description", "tags", "skip", "params"] {
+        keys.remove(key);
+    }
+    let content = json!([raw::to_json(&DeValue::Table(keys)), case.values]);
+    hex::encode(Sha256::digest(content.to_string()))
+}
+
+fn outline_case(position: usize, case: &Case<'_>, given: &[String]) -> Option<RunOutline> {
     let mut keys = DeTable::new();
     for name in ["name", "description", "tags", "skip"] {
         if let Some((key, value)) = case.root.get_key_value(name) {
@@ -70,7 +120,19 @@ fn outline_case((position, case): (usize, &Case<'_>)) -> Option<RunOutline> {
 
     let scenario = read_key::<String>(&keys, "name", &mut problems).value()?;
     let params = case.root.get("params").and_then(|params| params.get_ref().as_table());
+    let mut own_values = BTreeMap::new();
+    for (name, value) in &values.public {
+        if !case.values.contains_key(&format!("params.{name}")) {
+            let value = ParamValue {
+                text: text_of(value),
+                is_given: given.contains(name),
+            };
+            own_values.insert(name.clone(), value);
+        }
+    }
     let run = RunOutline {
+        values: own_values,
+        hash: hash_case(case),
         position,
         name: raw::run_name(&scenario, &case.suffix),
         scenario,
@@ -144,6 +206,33 @@ mod tests {
             (large.tags.join(" "), large.skip.unwrap()),
             ("smoke large".into(), "too slow".into())
         );
+    }
+
+    #[test]
+    fn the_hash_follows_what_a_run_does() {
+        let hash = |keys| runs(keys).unwrap().remove(0).hash;
+        let plain = hash("params.size = 1");
+        assert_eq!(
+            hash("name = 'b' # renamed\ntags = ['x']\nskip = 'slow'\nparams.size = 2"),
+            plain
+        );
+        assert_ne!(hash("params.size = 1\nsteps = [{ wait = '1s' }]"), plain);
+        assert_ne!(
+            hash("params.size = 1\nmatrix.params.size = [2]"),
+            hash("params.size = 1\nmatrix.params.size = [3]")
+        );
+    }
+
+    #[test]
+    fn a_value_is_given_by_an_assignment_or_a_variable() {
+        let text =
+            format!("{NETWORK}params = {{ a = 1, b = 1, c = {{ env = 'PATH' }}, d = 1 }}\nmatrix.params.d = [2]");
+        let assignments = [("b".to_owned(), "2".to_owned())].into();
+        let run = outline(Path::new("a.toml"), &text, &assignments, None)
+            .unwrap()
+            .remove(0);
+        let given = run.values.iter().map(|(name, value)| (name.as_str(), value.is_given));
+        assert_eq!(Vec::from_iter(given), [("a", false), ("b", true), ("c", true)]);
     }
 
     #[test]

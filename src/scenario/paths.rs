@@ -41,6 +41,22 @@ pub(crate) fn write_absolute_paths(text: &str, table: &str, directory: &Path) ->
     resolved
 }
 
+/// Moves each absolute file path in `root` that is below the directory `old` to the directory `new`.
+pub(crate) fn move_paths(root: &mut DeTable<'_>, old: &Path, new: &Path) {
+    // Some keys have a path only if it starts with `./`, as it did before it was made absolute.
+    let is_moved = |key: &str, value: &str| {
+        let rest = Path::new(value).strip_prefix(old);
+        rest.is_ok_and(|rest| is_path(key, &format!("./{}", rest.display())))
+    };
+    for (_, path) in find_paths("", root, &is_moved) {
+        let moved: PathBuf = new
+            .components()
+            .chain(Path::new(&**path).trim_prefix(old).components())
+            .collect();
+        *path = moved.to_string_lossy().into_owned().into();
+    }
+}
+
 /// Returns the directory of the file that has the steps, if they run commands and `[commands]` does not say where.
 pub(crate) fn find_command_directory(root: &DeTable<'_>, source: &Source) -> Option<PathBuf> {
     let steps = root.get("steps")?;
@@ -52,7 +68,8 @@ pub(crate) fn find_command_directory(root: &DeTable<'_>, source: &Source) -> Opt
 }
 
 /// Returns whether a value that need not be a path is a relative one.
-pub(super) fn is_explicitly_relative(value: &str) -> bool {
+#[must_use]
+pub fn is_explicitly_relative(value: &str) -> bool {
     value.starts_with("./") || value.starts_with("../")
 }
 
@@ -93,11 +110,20 @@ fn is_path(key: &str, value: &str) -> bool {
     }
 }
 
-/// A relative path in a parsed scenario, with the span of its string literal.
+/// A path in a parsed scenario, with the span of its string literal.
 type FoundPath<'a, 'i> = (Span, &'a mut DeString<'i>);
 
 /// Returns the relative paths in `table`, whose dotted key is `key`.
 fn find_relative_paths<'a, 'i>(key: &str, table: &'a mut DeTable<'i>) -> Vec<FoundPath<'a, 'i>> {
+    find_paths(key, table, &|key, value| {
+        is_path(key, value) && !value.starts_with(['/', '{'])
+    })
+}
+
+/// Says whether a string with this dotted key and this value is wanted.
+type PathFilter<'f> = &'f dyn Fn(&str, &str) -> bool;
+
+fn find_paths<'a, 'i>(key: &str, table: &'a mut DeTable<'i>, is_wanted: PathFilter<'_>) -> Vec<FoundPath<'a, 'i>> {
     // Next to `url`, `binary` is a path in the archive.
     let is_downloaded = table.contains_key("url");
     let mut paths = Vec::new();
@@ -107,24 +133,29 @@ fn find_relative_paths<'a, 'i>(key: &str, table: &'a mut DeTable<'i>) -> Vec<Fou
             continue;
         }
         if key.is_empty() {
-            collect(name, value, &mut paths);
+            collect(name, value, is_wanted, &mut paths);
         } else {
-            collect(&format!("{key}.{name}"), value, &mut paths);
+            collect(&format!("{key}.{name}"), value, is_wanted, &mut paths);
         }
     }
     paths
 }
 
-fn collect<'a, 'i>(key: &str, value: &'a mut Spanned<DeValue<'i>>, paths: &mut Vec<FoundPath<'a, 'i>>) {
+fn collect<'a, 'i>(
+    key: &str,
+    value: &'a mut Spanned<DeValue<'i>>,
+    is_wanted: PathFilter<'_>,
+    paths: &mut Vec<FoundPath<'a, 'i>>,
+) {
     let span = value.span();
     match value.get_mut() {
-        DeValue::Table(table) => paths.extend(find_relative_paths(key, table)),
+        DeValue::Table(table) => paths.extend(find_paths(key, table, is_wanted)),
         DeValue::Array(values) => {
             for value in values.iter_mut() {
-                collect(key, value, paths);
+                collect(key, value, is_wanted, paths);
             }
         }
-        DeValue::String(path) if is_path(key, path) && !path.starts_with(['/', '{']) => paths.push((span, path)),
+        DeValue::String(path) if is_wanted(key, path) => paths.push((span, path)),
         _ => {}
     }
 }

@@ -105,6 +105,8 @@ tables! {
         backend: Backend,
         /// The file with the settings of the Kubernetes cluster.
         cluster: Cluster,
+        /// The project in which a run was started. Trialnet adds this table to the copy in a run directory.
+        origin: Origin,
         /// Settings for the observer, which polls the nodes.
         observe: Observe,
         /// Runs the scenario once for each combination of values. Takes lists for `seed`, for `params.NAME` and for
@@ -198,6 +200,16 @@ tables! {
     Cluster "`cluster`" {
         /// Path of a TOML file with the keys of `[backend.kubernetes]` at its top level. They replace the scenario's,
         /// except that the scenario's `patches` are applied after the file's.
+        file: String = required,
+    }
+
+    /// The project in which a run was started. If the copy in its run directory is run in another checkout, the paths
+    /// below `directory` move to that checkout.
+    Origin "`origin`" {
+        /// Absolute path of the project: its Git repository, or else the directory in which trialnet was started.
+        directory: String = required,
+        /// Path of the scenario file in the project. The checkout is the nearest directory above the current one that
+        /// has this file.
         file: String = required,
     }
 

@@ -30,6 +30,8 @@ pub(crate) struct Source {
     padded: OnceCell<String>,
     /// The offsets of the text's line breaks.
     line_breaks: OnceCell<Vec<usize>>,
+    /// The line of `extends`. Only the first file has it.
+    extends_line: OnceCell<usize>,
     /// A linked list can grow while its texts are borrowed.
     next: OnceCell<Box<Source>>,
 }
@@ -59,6 +61,7 @@ impl Source {
             relative_paths: RefCell::default(),
             padded: OnceCell::new(),
             line_breaks: OnceCell::new(),
+            extends_line: OnceCell::new(),
             next: OnceCell::new(),
         }
     }
@@ -89,6 +92,13 @@ impl Source {
     pub(crate) fn included_paths(&self) -> Vec<PathBuf> {
         let names = self.files().skip(1).map(|source| PathBuf::from(&source.name));
         names.filter(|path| path.is_file()).collect()
+    }
+
+    /// Returns the paths of the files that the scenario names, such as its chain definition, without its base files.
+    pub(crate) fn named_paths(&self) -> Vec<PathBuf> {
+        let named = self.files().filter(|source| !source.is_scenario);
+        let paths = named.map(|source| PathBuf::from(&source.name));
+        paths.filter(|path| path.is_file()).collect()
     }
 
     /// Returns the file that contains `span`.
@@ -189,9 +199,19 @@ impl Source {
         self.append(Self::new(name, text))
     }
 
-    /// Returns the 1-based line at which `span` starts in its file.
+    /// Notes the `span` of the scenario's `extends`.
+    pub(crate) fn set_extends(&self, span: &Span) {
+        let line = self.line(span);
+        self.extends_line.get_or_init(|| line);
+    }
+
+    /// Returns the 1-based line at which `span` starts in its file. Reports name only the scenario's own file, so what
+    /// that inherits is on the line of its `extends`.
     pub(crate) fn line(&self, span: &Span) -> usize {
         let file = self.file_at(span);
+        if let Some(line) = self.extends_line.get().filter(|_| file.name != self.name) {
+            return *line;
+        }
         let breaks = (file.line_breaks).get_or_init(|| file.text().match_indices('\n').map(|(at, _)| at).collect());
         1 + breaks.partition_point(|at| file.start + at < span.start)
     }
@@ -272,6 +292,17 @@ mod tests {
         assert_eq!(definition.files["app"], "{{ node.name }}".into());
         let copy = load(&other, [&loaded.text, "", ""]).unwrap();
         assert_eq!(copy.plan.first().network, loaded.plan.first().network);
+    }
+
+    #[test]
+    fn an_inherited_step_is_on_the_line_of_extends() {
+        let root = tempfile::tempdir().unwrap();
+        let base = "network = { chain = 'devnode', validators = 1 }\n#\n#\n#\n[[steps]]\nwait = '1s'";
+        std::fs::write(root.path().join("base.toml"), base).unwrap();
+        for (steps, line) in [("", 2), ("[[steps]]\nwait = '2s'", 3)] {
+            let loaded = load(&root, [&format!("name = 'x'\nextends = 'base.toml'\n{steps}"), "", ""]).unwrap();
+            assert_eq!(loaded.plan.first().steps[0].line, line);
+        }
     }
 
     #[test]

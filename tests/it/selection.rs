@@ -117,6 +117,7 @@ fn failed_runs_are_repeated_with_their_seeds() {
     let dir = project();
     document(dir.path(), "run . --failed", 2);
     for (options, runs) in [("--only a", 1), ("--skip ab --repeat 2", 4)] {
+        let dir = project();
         let first = document(dir.path(), &format!("run . {options}"), 96);
         let again = document(dir.path(), "run . --failed", 96);
         assert_eq!(seeds(&again), seeds(&first), "{options}");
@@ -128,6 +129,34 @@ fn failed_runs_are_repeated_with_their_seeds() {
         names(&listed["runs"]),
         ["a", "ab"],
         "a run that never started has not passed"
+    );
+}
+
+#[test]
+fn a_failure_that_is_not_repeated_stays() {
+    let dir = project();
+    document(dir.path(), "run . --tag smoke", 96);
+    document(dir.path(), "run seeds.toml --only seed-1", 96);
+    let one = document(dir.path(), "run . --failed --only ab", 96);
+    assert_eq!(
+        one["notes"],
+        json!(["the options leave out 2 earlier failures: a, seeds-seed-1"])
+    );
+
+    fs::rename(dir.path().join("a.toml"), dir.path().join("renamed.toml")).unwrap();
+    fs::remove_file(dir.path().join("broken.toml")).unwrap();
+    fs::remove_file(dir.path().join("seeds.toml")).unwrap();
+    fs::write(
+        dir.path().join("ab.toml"),
+        "extends = 'base.toml'\nskip = 'later'\nseed = 1",
+    )
+    .unwrap();
+    let listed = document(dir.path(), "list . --failed", 0);
+    assert_eq!(names(&listed["runs"]), ["renamed"]);
+    let rest = document(dir.path(), "run . --failed --only ab --only seeds", 102);
+    assert_eq!(
+        (names(&rest["not_run"]), &rest["runs"]),
+        (vec!["seeds-seed-1", "ab"], &json!([]))
     );
 }
 

@@ -2,6 +2,7 @@
 //! survives a full disk. `fixtures/stored/README.md` describes the samples.
 
 mod shapes;
+mod suites;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,7 +21,7 @@ use trialnet_state::Manifest;
 use crate::stopping::{Project, capture};
 use crate::support::{self, with_hang_guards};
 
-const RELEASES: [&str; 2] = ["eb0c2330", "3661ec18"];
+const RELEASES: [&str; 3] = ["eb0c2330", "3661ec18", "d2439e77"];
 const RUNS: [&str; 5] = [
     "save",
     "signers",
@@ -165,17 +166,20 @@ fn the_networks_of_earlier_releases_continue() {
         project.expect("run next.toml", 0);
         assert!(read_tree(&project.path("state.tar")) == before);
     }
-    let project = unpack("3661ec18");
-    project.write("session.toml", &with_hang_guards(&project.read("session.toml")));
-    assert!(
-        project
-            .expect("up session.toml --state session", 0)
-            .contains("continuing the network")
-    );
-    project.expect("down", 0);
-    let manifest: Value = serde_json::from_str(&project.read("session/homes/state.json")).unwrap();
-    assert_eq!(manifest["format"], STORED_FORMAT);
-    assert!(manifest["heights"]["validator-0"].as_u64() > Some(12));
+    // The first release had no state directories.
+    for release in &RELEASES[1..] {
+        let project = unpack(release);
+        project.write("session.toml", &with_hang_guards(&project.read("session.toml")));
+        assert!(
+            project
+                .expect("up session.toml --state session", 0)
+                .contains("continuing the network")
+        );
+        project.expect("down", 0);
+        let manifest: Value = serde_json::from_str(&project.read("session/homes/state.json")).unwrap();
+        assert_eq!(manifest["format"], STORED_FORMAT);
+        assert!(manifest["heights"]["validator-0"].as_u64() > Some(12));
+    }
 }
 
 #[test]
@@ -195,10 +199,9 @@ fn the_explorations_of_earlier_releases_resume() {
 
         // The stored failure still fails the exploration.
         let printed = project.expect("explore base.toml --dir exploration --candidates 1 --jobs 1", 100);
-        assert!(
-            printed.contains("resuming after 2 candidates: 1 passed, 1 failed"),
-            "{printed}"
-        );
+        let failed = if release == "d2439e77" { 2 } else { 1 };
+        let resumed = format!("resuming after {} candidates: 1 passed, {failed} failed", failed + 1);
+        assert!(printed.contains(&resumed), "{printed}");
         assert!(printed.contains("reproduced in 5 of 5 reruns"), "{printed}");
         let after = project.read("exploration/results.jsonl");
         assert!(

@@ -5,23 +5,32 @@ use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
 use trialnet_model::BackendKind;
+use trialnet_model::plan::secrets;
 use trialnet_report::exit;
-use trialnet_report::suite::FailedRun;
+use trialnet_report::suite::{Failure, RunIdentity, RunParameter, portable_path};
 use trialnet_report::ui::Ui;
-use trialnet_scenario::{LoadedScenario, RunOutline, load_file_text, outline, read_source};
+use trialnet_scenario::{Assignments, Inputs, LoadedScenario, RunOutline, load_file_text, outline, read_source};
 
 use super::scenarios::{FileRun, LoadArgs, find_files};
 use crate::error::{CommandError, Result};
 
 pub(super) struct Catalog<'a> {
     pub(super) args: &'a LoadArgs,
+    /// The files and directories on the command line.
+    pub(super) paths: &'a [PathBuf],
     /// The value of `--seed`.
-    seed: Option<u64>,
+    pub(super) seed: Option<u64>,
+    /// The backend that the command line selects, if it does.
+    pub(super) backend: Option<BackendKind>,
     pub(super) files: Vec<ScenarioFile>,
+    /// How many of the files have a run of each name.
+    name_counts: BTreeMap<String, usize>,
 }
 
 pub(super) struct ScenarioFile {
     pub(super) path: PathBuf,
+    /// The canonical path; `None` for a pipe.
+    pub(super) real_path: Option<PathBuf>,
     /// The content, which a pipe gives only once; `None` if the file is unreadable.
     pub(super) text: Option<String>,
     /// Empty if a mistake hides the runs.
@@ -34,33 +43,58 @@ pub(super) struct Candidate<'a> {
     pub(super) run: RunOutline,
     /// The seed that replaces the file's.
     pub(super) seed: Option<u64>,
+    pub(super) backend: BackendKind,
+    pub(super) assignments: Assignments,
+    /// The failures that a pass of this run ends.
+    pub(super) repeats: Vec<Failure>,
+    /// How the run differs from its command line, or from the failure for which it was selected.
+    pub(super) notes: Vec<String>,
 }
 
 impl<'a> Catalog<'a> {
     /// Reads the scenario files under `paths`.
-    pub(super) fn read(paths: &[PathBuf], args: &'a LoadArgs, seed: Option<u64>, ui: &Ui) -> Result<Self> {
+    pub(super) fn read(
+        paths: &'a [PathBuf],
+        args: &'a LoadArgs,
+        seed: Option<u64>,
+        backend: Option<BackendKind>,
+        ui: &Ui,
+    ) -> Result<Self> {
         let mut files = Vec::new();
+        let mut name_counts = BTreeMap::new();
         for path in find_files(paths, ui)? {
             let mut file = ScenarioFile {
                 text: read_source(&path).ok(),
+                real_path: path.canonicalize().ok(),
                 path,
                 runs: Vec::new(),
             };
-            file.runs = file.outline(args, seed);
+            file.runs = file.outline(&args.params.assignments(), seed);
+            for run in &file.runs {
+                *name_counts.entry(run.name.clone()).or_default() += 1;
+            }
             files.push(file);
         }
-        Ok(Self { args, seed, files })
+        Ok(Self {
+            args,
+            paths,
+            seed,
+            backend,
+            files,
+            name_counts,
+        })
     }
 
     /// Fails if the runs of a file are unknown, because they might be selected, and prints its problems. Also
     /// rejects a `--set` that no file has a parameter for.
-    pub(super) fn require_complete(&self, backend: BackendKind, ui: &Ui) -> Result<()> {
+    pub(super) fn require_complete(&self, ui: &Ui) -> Result<()> {
         if self.files.iter().all(|file| !file.runs.is_empty()) {
             let runs = self.files.iter().flat_map(|file| &file.runs);
             return self.args.check_assigned_names(runs.flat_map(|run| &run.params));
         }
+        let options = trialnet_run::validation_options(self.backend.unwrap_or_default(), self.seed);
         for file in self.files.iter().filter(|file| file.runs.is_empty()) {
-            self.load_file(file, backend, self.seed, ui);
+            self.load_file(file, &self.args.inputs(), &options, ui);
         }
         Err(CommandError::already_printed(exit::SCENARIO_INVALID))
     }
@@ -69,48 +103,58 @@ impl<'a> Catalog<'a> {
         let mut all = Vec::new();
         for file in &self.files {
             for run in file.runs.iter().cloned() {
-                let seed = self.seed;
-                all.push(Candidate { file, run, seed });
+                all.push(Candidate {
+                    file,
+                    run,
+                    seed: self.seed,
+                    backend: self.backend.unwrap_or_default(),
+                    assignments: self.args.params.assignments(),
+                    repeats: Vec::new(),
+                    notes: Vec::new(),
+                });
             }
         }
         all
     }
 
-    /// Returns the runs that repeat `failed`, with its seed unless `--seed` is given. There are several only if their
-    /// files have the same `name`, and `failed` names no file that exists.
-    pub(super) fn find(&self, failed: &FailedRun) -> Vec<Candidate<'_>> {
-        let real_path = failed.file.as_ref().and_then(|path| path.canonicalize().ok());
-        let mut found = Vec::new();
-        for file in &self.files {
-            if !file.runs.iter().any(|run| failed.name.starts_with(&run.scenario))
-                || real_path.is_some() && file.path.canonicalize().ok() != real_path
-            {
-                continue;
-            }
-            // A seed of a `[matrix]` is part of the run's name, and another seed would remove that part.
-            for seed in [self.seed.or(failed.seed), None] {
-                let mut runs = file.outline(self.args, seed).into_iter();
-                if let Some(run) = runs.find(|run| run.name == failed.name) {
-                    found.push(Candidate { file, run, seed });
-                    break;
-                }
-            }
+    /// Returns what the journal records about a run. The seed is known only once the run has been loaded.
+    pub(super) fn identify(&self, Candidate { file, run, backend, .. }: &Candidate<'_>) -> RunIdentity {
+        let mut params = BTreeMap::new();
+        for (name, param) in &run.values {
+            let value = secrets::current().mask_str(&portable_path(&param.text)).into_owned();
+            let is_given = param.is_given;
+            params.insert(name.clone(), RunParameter { value, is_given });
         }
-        found
+        RunIdentity {
+            name: run.name.clone(),
+            file: file.path.to_string_lossy().into_owned(),
+            has_namesake: self.name_counts.get(&run.name).is_some_and(|files| *files > 1),
+            hash: Some(run.hash.clone()),
+            params,
+            backend: Some(*backend),
+            seed: None,
+        }
     }
 
     /// Validates the files of `runs`, and returns those runs in the same order. Prints the diagnostics of all files
     /// before it fails because of an invalid one.
-    pub(super) fn load(&self, runs: &[&Candidate<'_>], backend: BackendKind, ui: &Ui) -> Result<Vec<FileRun>> {
-        let mut files = BTreeMap::<(&Path, Option<u64>), _>::new();
+    pub(super) fn load(&self, runs: &[&Candidate<'_>], ui: &Ui) -> Result<Vec<FileRun>> {
+        let mut files = BTreeMap::<(&Path, Option<u64>, &str, &Assignments), _>::new();
         let mut loaded = Vec::new();
-        for Candidate { file, run, seed } in runs {
-            let of_file = match files.entry((&file.path, *seed)) {
+        for run in runs {
+            let of_file = match files.entry((&run.file.path, run.seed, run.backend.as_str(), &run.assignments)) {
                 Entry::Occupied(entry) => entry.into_mut(),
-                Entry::Vacant(entry) => entry.insert(self.load_file(file, backend, *seed, ui)),
+                Entry::Vacant(entry) => {
+                    let inputs = Inputs {
+                        assignments: run.assignments.clone(),
+                        ..self.args.inputs()
+                    };
+                    let options = trialnet_run::validation_options(run.backend, run.seed);
+                    entry.insert(self.load_file(run.file, &inputs, &options, ui))
+                }
             };
-            if let Some(scenario) = of_file.get(run.position) {
-                loaded.push((file.path.clone(), scenario.clone()));
+            if let Some(scenario) = of_file.get(run.run.position) {
+                loaded.push((run.file.path.clone(), scenario.clone()));
             }
         }
         if loaded.len() < runs.len() {
@@ -120,16 +164,18 @@ impl<'a> Catalog<'a> {
     }
 
     /// Validates a file and prints its problems. Returns its runs, or none if it is invalid.
-    fn load_file(&self, file: &ScenarioFile, backend: BackendKind, seed: Option<u64>, ui: &Ui) -> Vec<LoadedScenario> {
-        let options = trialnet_run::validation_options(backend, seed);
+    fn load_file(
+        &self,
+        file: &ScenarioFile,
+        inputs: &Inputs,
+        options: &trialnet_scenario::Options,
+        ui: &Ui,
+    ) -> Vec<LoadedScenario> {
         let runs = match &file.text {
-            Some(text) => {
-                let runs = load_file_text(&file.path, text, &self.args.inputs(), &options);
-                self.args.report_diagnostics(runs, ui)
-            }
-            None => self.args.load_file(&file.path, backend, seed, ui),
+            Some(text) => load_file_text(&file.path, text, inputs, options),
+            None => trialnet_scenario::load_file_with(&file.path, inputs, options),
         };
-        runs.unwrap_or_else(|error| {
+        self.args.report_diagnostics(runs, ui).unwrap_or_else(|error| {
             error.print(ui);
             Vec::new()
         })
@@ -137,8 +183,8 @@ impl<'a> Catalog<'a> {
 }
 
 impl ScenarioFile {
-    fn outline(&self, args: &LoadArgs, seed: Option<u64>) -> Vec<RunOutline> {
+    pub(super) fn outline(&self, assignments: &Assignments, seed: Option<u64>) -> Vec<RunOutline> {
         let text = self.text.as_deref().unwrap_or_default();
-        outline(&self.path, text, &args.params.assignments(), seed).unwrap_or_default()
+        outline(&self.path, text, assignments, seed).unwrap_or_default()
     }
 }

@@ -8,7 +8,7 @@ use fs_err as fs;
 use itertools::Itertools;
 use trialnet_model::files::text::{self, MAX_TOML};
 use trialnet_report::layout;
-use trialnet_report::layout::{SUITE_INDEX, SUITE_MANIFEST};
+use trialnet_report::layout::{JOURNAL, SUITE_INDEX, SUITE_MANIFEST};
 
 /// The files that command-line paths stand for.
 #[derive(Debug, Default)]
@@ -23,8 +23,9 @@ pub struct Selection {
 
 /// The directories that trialnet writes, which contain copies of scenarios or the nodes' TOML files: the files by which
 /// each is recognized, and its description.
-const OUTPUT_DIRS: [(&[&str], &str); 4] = [
+const OUTPUT_DIRS: [(&[&str], &str); 5] = [
     (&[layout::PLAN, layout::RECORDS], "a run directory"),
+    (&[JOURNAL, SUITE_INDEX], "the results of a suite"),
     (&[SUITE_MANIFEST, SUITE_INDEX], "the results of a suite"),
     (&["results.jsonl", "base.toml"], "an exploration"),
     (&["homes/state.json"], "a state directory"),

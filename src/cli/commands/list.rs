@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use itertools::Itertools;
 use serde_json::{Value, json};
-use trialnet_model::{BackendKind, count, env};
+use trialnet_model::{count, env};
 use trialnet_report::exit;
 use trialnet_report::text::{ellipsize, prefixed, strip_controls};
 use trialnet_report::ui::{Ui, paint};
@@ -49,18 +49,34 @@ pub(crate) struct ListArgs {
 pub(super) fn run(args: &ListArgs, ui: &Ui) -> Result {
     let mut load = LoadArgs::all_runs(false, &ClusterFileArg::default(), &args.params);
     load.only = args.only.clone();
-    let mut catalog = Catalog::read(&args.paths, &load, args.seed, ui)?;
+    let mut catalog = Catalog::read(&args.paths, &load, args.seed, None, ui)?;
     catalog.files.retain(may_be_scenario);
     if catalog.files.is_empty() {
         return Err(no_scenario_found());
     }
-    catalog.require_complete(BackendKind::default(), ui)?;
-    let selected = args.select.select(&catalog, ui)?;
-    let own = selected.iter().filter(|(_, shard)| args.select.is_own_shard(*shard));
+    catalog.require_complete(ui)?;
+    let selection = args.select.select(&catalog)?;
+    for (name, reason) in &selection.missing {
+        ui.err(&format!("{name} {reason}"));
+    }
+    for note in &selection.notes {
+        ui.err(&format!("{} {note}", paint::warn("note:")));
+    }
+    let own = selection
+        .runs
+        .iter()
+        .filter(|(_, shard)| args.select.is_own_shard(*shard));
     let runs = own.map(|(run, _)| run).collect_vec();
     if args.json {
-        let runs = runs.into_iter().map(to_json).collect_vec();
-        print_json(ui, &json!({ "exit_code": exit::PASSED, "runs": runs }));
+        let runs = runs.into_iter().map(|run| to_json(&catalog, run)).collect_vec();
+        let missing = selection
+            .missing
+            .iter()
+            .map(|(name, error)| json!({ "name": name, "error": error }));
+        print_json(
+            ui,
+            &json!({ "exit_code": exit::PASSED, "runs": runs, "not_run": missing.collect_vec() }),
+        );
         return Ok(exit::PASSED);
     }
     for of_file in runs.chunk_by(|one, next| one.file.path == next.file.path) {
@@ -128,7 +144,9 @@ fn format_totals(runs: &[&Candidate<'_>]) -> String {
     totals.join(", ")
 }
 
-fn to_json(Candidate { file, run, seed }: &Candidate<'_>) -> Value {
+fn to_json(catalog: &Catalog<'_>, candidate: &Candidate<'_>) -> Value {
+    let Candidate { file, run, seed, .. } = candidate;
+    let params = catalog.identify(candidate).params.into_iter();
     json!({
         "name": run.name,
         "file": file.path.to_string_lossy(),
@@ -137,6 +155,7 @@ fn to_json(Candidate { file, run, seed }: &Candidate<'_>) -> Value {
         "tags": run.tags,
         "skip": run.skip,
         "seed": seed,
+        "params": Value::from_iter(params.map(|(name, param)| (name, param.value))),
     })
 }
 

@@ -14,7 +14,8 @@ use crate::error::{CommandError, Result};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MergeArgs {
-    /// The directories that `trialnet run --shard` has written, or directories to search for them.
+    /// The directories that `trialnet run --shard` has written, or directories to search for them. The directory of
+    /// a whole suite gives that suite, also if it was killed.
     #[arg(required = true, value_name = "DIRS", value_hint = ValueHint::DirPath)]
     shards: Vec<PathBuf>,
 
@@ -40,10 +41,10 @@ pub(super) fn run(args: &MergeArgs, json_ui: &Ui) -> Result {
     };
     let shards = Shards::find(&args.shards).map_err(explain)?;
     let dir = create_suite_dir(args.dir.as_deref())?;
-    let merged = shards
-        .merge(&dir)
-        .and_then(|suite| suite.write_reports().map(|()| suite));
-    let suite = merged.map_err(|error| CommandError::during_run(error.into()))?;
+    let suite = shards.merge(&dir).map_err(CommandError::during_run)?;
+    suite
+        .write_reports()
+        .map_err(|error| CommandError::during_run(error.into()))?;
 
     let rows: String = suite.results.iter().map(markdown::row).collect();
     args.markdown
@@ -51,7 +52,7 @@ pub(super) fn run(args: &MergeArgs, json_ui: &Ui) -> Result {
     let mut lines = suite.format_skipped(ui.width());
     for (result, number) in suite.results.iter().zip(1..) {
         // The job of its shard has already shown each run.
-        if result.status() != Status::Passed {
+        if result.status() != Status::Passed || !result.retried.is_empty() {
             let total = suite.results.len().to_string();
             let position = format!("{number:>width$}/{total}", width = total.len());
             lines.push(result.format_line(&position, ui.width()));
@@ -63,9 +64,9 @@ pub(super) fn run(args: &MergeArgs, json_ui: &Ui) -> Result {
     sections.push(suite.format_totals(ui.width()));
     ui.out(sections.join("\n\n").trim_start_matches('\n'));
     if args.json {
-        print_json(json_ui, &suite.to_json(suite.exit_code()));
+        print_json(json_ui, &suite.to_json(suite.exit_code));
     }
-    Ok(suite.exit_code())
+    Ok(suite.exit_code)
 }
 
 fn explain(error: MergeError) -> CommandError {
@@ -73,7 +74,9 @@ fn explain(error: MergeError) -> CommandError {
         MergeError::Read(error) => return error.into(),
         MergeError::NoShard => "pass the `--dir` of each shard, or a directory that contains them",
         MergeError::Duplicate(..) => "give each CI job another number, or remove the directory of the earlier attempt",
-        MergeError::DifferentSuites(..) => "give every shard the same files, the same selection and the same N",
+        MergeError::DifferentSuites(..) => {
+            "give every shard the same files, options and binaries, and remove earlier results"
+        }
     };
     CommandError::wrap(exit::USAGE, &error).with_help(help)
 }

@@ -9,6 +9,8 @@ use trialnet_kubernetes::provider::{Flags, ensure_kept};
 use trialnet_model::{BackendKind, Capability, Plan, Provider, env};
 use trialnet_report::ui::Ui;
 
+use crate::error::CommandError;
+
 /// A backend that can be chosen on the command line.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backend(BackendKind);
@@ -38,8 +40,8 @@ impl Backend {
     }
 }
 
-/// Selects the cluster for a command. Ignored by the local backend.
-#[derive(Clone, Debug, Default, Args)]
+/// Selects the cluster for a command. Each of these flags also selects the Kubernetes backend.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Cluster")]
 pub(super) struct ClusterArgs {
     /// The kubeconfig context [default: the scenario's, else the current context if it is local].
@@ -68,6 +70,11 @@ pub(super) struct ClusterArgs {
 }
 
 impl ClusterArgs {
+    /// Returns whether any of the flags is given.
+    pub(super) fn is_given(&self) -> bool {
+        *self != Self::default()
+    }
+
     pub(super) fn flags(&self) -> Flags {
         Flags {
             context: self.context.clone(),
@@ -93,13 +100,17 @@ impl ClusterArgs {
 pub(super) struct CreateArg {
     /// Create a kind cluster, and delete it afterwards. The runs of a suite share it. With --cluster, create that
     /// cluster only if it is missing, and keep it for later runs.
-    #[arg(long, conflicts_with_all = ["context", "allow_remote", "namespace"], help_heading = "Cluster")]
+    #[arg(long, conflicts_with_all = ["context", "allow_remote", "namespace", "kubeconfig"], help_heading = "Cluster")]
     create: bool,
 }
 
 impl CreateArg {
     /// Returns the `flags` for runs of `plan`. If they name the cluster to create, creates it now unless it exists.
     pub(super) async fn apply(&self, mut flags: Flags, plan: &Plan, ui: &Ui) -> crate::error::Result<Flags> {
+        if self.create && flags.provider.is_some_and(|provider| provider != Provider::Kind) {
+            let error = CommandError::usage("--create makes a kind cluster, but --provider names another type");
+            return Err(error.with_help("remove one of the two"));
+        }
         flags.create = self.create;
         if let Some(name) = flags
             .cluster

@@ -1,32 +1,35 @@
 //! `trialnet run`: runs scenarios sequentially or concurrently, once or repeatedly.
 
 mod attempt;
+mod checksums;
 mod cluster;
 mod queue;
 
 use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use clap::{Args, ValueEnum, ValueHint};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-use trialnet_model::{ScenarioPlan, count, env};
+use trialnet_model::sync::lock;
+use trialnet_model::{Capability, ScenarioPlan, count, env};
 use trialnet_report::compare::RunMetrics;
 use trialnet_report::run_dir;
-use trialnet_report::suite::{RunResult, SelectedRun, Suite, SuiteEnd};
+use trialnet_report::suite::{Journal, OWN_DIR, RunResult, SelectedRun, Suite, SuiteEnd};
 use trialnet_report::summary::{Layout, format_leftovers};
 use trialnet_report::ui::{Ui, paint};
 use trialnet_report::{exit, markdown, repeated};
 use trialnet_run::RunOptions;
 
-use self::attempt::{QueuedRun, run_once};
+use self::attempt::{QueuedRun, SharedJournal, run_once};
 use super::catalog::Catalog;
 use super::context::{Context, print_json};
 use super::jobs::JobsArg;
 use super::options::{Backend, ClusterArgs, CreateArg};
-use super::scenarios::{FileRun, LoadArgs};
+use super::scenarios::LoadArgs;
 use super::selection::SelectArgs;
 use crate::error::UsageContext as _;
 use crate::error::{CommandError, Result};
@@ -60,9 +63,9 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", default_value = "0", conflicts_with = "hold")]
     retries: usize,
 
-    /// Where the networks run.
-    #[arg(long, value_enum, value_name = "BACKEND", default_value_t)]
-    backend: Backend,
+    /// Where the networks run [default: kubernetes with a flag for a cluster, else local].
+    #[arg(long, value_enum, value_name = "BACKEND")]
+    backend: Option<Backend>,
 
     /// Seed for all random choices; the same seed selects the same targets. Overrides the file's seed and all seeds of
     /// a `[matrix]` [default: the file's seed, else random].
@@ -162,35 +165,29 @@ pub(super) async fn run(args: &RunArgs, context: Context<'_>) -> Result {
         json_ui.clone()
     };
     let context = Context { ui, ..context };
-    let mut options = run_options(args, context)?;
     // Validate all selected files first, so that a typo in the last one is reported before the first one runs.
-    let (runs, mut suite) = load_selected(args, ui)?;
-    if let Some((_, run)) = runs.first() {
-        options.cluster = Box::pin(args.create.apply(options.cluster, run.plan.first(), context.ui)).await?;
+    let (runs, journal) = load_selected(args, ui)?;
+    let mut options = run_options(args, &runs, context)?;
+    if let Some(run) = runs.first() {
+        options.cluster = Box::pin(args.create.apply(options.cluster, run.loaded.plan.first(), context.ui)).await?;
     }
     args.markdown.append(markdown::HEADER)?;
     // The layout of the directory must not depend on how many runs a shard gets, have failed or are retried.
-    let is_suite = suite.selected.len() > 1
+    let is_suite = journal.run_count() > 1
         || args.repetitions() > 1
         || args.retries > 0
         || args.select.shard.is_some()
         || args.select.failed.is_some();
-    let exit_code = if !is_suite && let [only] = runs.as_slice() {
-        options.run_dir.clone_from(&args.dir);
-        let queued = QueuedRun::new(only.clone(), &runs, None);
-        let result = Box::pin(run_once(queued, options, args.clone(), None, ui.clone())).await?;
-        publish_result(args, &result, ui);
-        let exit_code = exit::for_outcome(&result.plan, &result.last.report);
-        suite.results.push(result);
-        end_markdown(args, &suite, ui);
-        exit_code
+    let journal = Arc::new(Mutex::new(journal));
+    let suite = if !is_suite && let [only] = runs.as_slice() {
+        Box::pin(run_single(args, only.clone(), options, &journal, ui)).await?
     } else {
-        Box::pin(run_suite(args, &runs, &options, &mut suite, ui)).await?
+        Box::pin(run_suite(args, &runs, &options, &journal, ui)).await?
     };
     if args.json {
-        print_json(json_ui, &suite.to_json(exit_code));
+        print_json(json_ui, &suite.to_json(suite.exit_code));
     }
-    Ok(exit_code)
+    Ok(suite.exit_code)
 }
 
 impl RunArgs {
@@ -201,74 +198,128 @@ impl RunArgs {
     }
 }
 
-/// Returns the validated runs that this command starts, and a suite that has only its selection.
-fn load_selected(args: &RunArgs, ui: &Ui) -> Result<(Vec<FileRun>, Suite)> {
-    let catalog = Catalog::read(&args.files, &args.load, args.seed, ui)?;
-    catalog.require_complete(args.backend.into(), ui)?;
-    let selection = args.select.select(&catalog, ui)?;
-    let mut selected = Vec::new();
-    let mut to_start = Vec::new();
-    let mut positions = Vec::new();
-    for (candidate, shard) in &selection {
+/// Returns the validated runs that this command starts, and a journal with its selection.
+fn load_selected(args: &RunArgs, ui: &Ui) -> Result<(Vec<QueuedRun>, Journal)> {
+    let catalog = Catalog::read(&args.files, &args.load, args.seed, args.backend.map(Into::into), ui)?;
+    catalog.require_complete(ui)?;
+    let selection = args.select.select(&catalog)?;
+    let mut own = Vec::new();
+    for (candidate, shard) in &selection.runs {
         if args.select.is_own_shard(*shard) && candidate.run.skip.is_none() {
-            to_start.push(candidate);
-            positions.push(selected.len());
+            own.push(candidate);
         }
-        selected.push(SelectedRun {
-            name: candidate.run.name.clone(),
-            file: candidate.file.path.to_string_lossy().into_owned(),
+    }
+    let mut loaded = own.iter().zip(catalog.load(&own, ui)?).peekable();
+
+    let mut journal = Journal::new(args.select.shard, args.repetitions());
+    let mut runs = Vec::new();
+    for (candidate, shard) in &selection.runs {
+        let mut selected = SelectedRun {
+            identity: catalog.identify(candidate),
             shard: *shard,
-            seed: None,
+            repetition: (args.repetitions() > 1).then_some(1),
             skip: candidate.run.skip.clone(),
+            repeats: candidate.repeats.iter().map(|failure| failure.run.clone()).collect(),
+        };
+        let Some((_, (_, loaded))) = loaded.next_if(|(own, _)| std::ptr::eq(**own, candidate)) else {
+            journal.select(selected);
+            continue;
+        };
+        selected.identity.seed = Some(loaded.plan.seed());
+        runs.push(QueuedRun {
+            number: Some(journal.select(selected.clone())),
+            selected,
+            loaded,
+            fixed_seed: candidate.seed,
+            failed_checksums: candidate
+                .repeats
+                .iter()
+                .map(|failure| failure.checksums.clone())
+                .collect(),
+            retried: Vec::new(),
         });
     }
-    let runs = catalog.load(&to_start, args.backend.into(), ui)?;
-    for (position, (_, run)) in positions.into_iter().zip(&runs) {
-        selected[position].seed = Some(run.plan.seed());
-    }
     if let Some(shard) = args.select.shard {
-        let own = selected.iter().filter(|run| run.shard == shard.number).count();
-        ui.err(&format!("this shard has {own} of {}", count(selected.len(), "run")));
+        let own = selection
+            .runs
+            .iter()
+            .filter(|(_, number)| *number == shard.number)
+            .count();
+        ui.err(&format!(
+            "this shard has {own} of {}",
+            count(selection.runs.len(), "run")
+        ));
     }
-    let suite = Suite {
-        shard: args.select.shard,
-        selected,
-        ..Suite::default()
-    };
-    Ok((runs, suite))
+    for failure in selection.failures {
+        journal.carry(failure);
+    }
+    for (name, reason) in selection.missing {
+        journal.add_missing(name, &reason);
+    }
+    for note in &selection.notes {
+        journal.add_note(note);
+    }
+    Ok((runs, journal))
 }
 
-/// Runs `runs` as a suite, writes its reports and prints its summary. Returns the worst exit code.
-async fn run_suite(args: &RunArgs, runs: &[FileRun], options: &RunOptions, suite: &mut Suite, ui: &Ui) -> Result {
+/// Runs one scenario in a directory of its own, and prints its summary.
+async fn run_single(
+    args: &RunArgs,
+    mut queued: QueuedRun,
+    mut options: RunOptions,
+    journal: &SharedJournal,
+    ui: &Ui,
+) -> Result<Suite> {
+    options.run_dir.clone_from(&args.dir);
+    queued.record_start(journal, OWN_DIR).await;
+    let number = queued.number_in(journal);
+    let result = Box::pin(run_once(queued, options, args.clone(), None, journal, ui.clone())).await?;
+    publish_result(args, &result, ui);
+    let mut journal = lock(journal);
+    journal.conclude(number, OWN_DIR, &result);
+    // The run has reported a disk that is full.
+    drop(journal.finish(SuiteEnd::default()));
+    let suite = journal.fold();
+    end_markdown(args, &suite, ui);
+    Ok(suite)
+}
+
+/// Runs `runs` as a suite, writes its reports and prints its summary.
+async fn run_suite(
+    args: &RunArgs,
+    runs: &[QueuedRun],
+    options: &RunOptions,
+    journal: &SharedJournal,
+    ui: &Ui,
+) -> Result<Suite> {
     let started = Instant::now();
-    suite.dir = create_suite_dir(args.dir.as_deref())?;
-    suite
-        .write_manifest()
-        .map_err(|error| CommandError::during_run(error.into()))?;
-    for line in suite.format_skipped(ui.width()) {
+    let dir = create_suite_dir(args.dir.as_deref())?;
+    let stored = lock(journal).store_in(&dir);
+    let selection = lock(journal).fold();
+    let stored = stored.and_then(|()| selection.write_reports());
+    stored.map_err(|error| CommandError::during_run(error.into()))?;
+    for line in selection.format_skipped(ui.width()) {
         ui.out(&line);
     }
     let mut exit_code = exit::PASSED;
     // Without runs, `--until-fail` would repeat nothing forever.
     if !runs.is_empty() {
-        exit_code = Box::pin(cluster::run_all(args, runs, options, suite, ui)).await;
+        exit_code = Box::pin(cluster::run_all(args, runs, options, journal, ui)).await;
     }
-    suite.finish(SuiteEnd {
-        exit_code,
-        wall_time: started.elapsed().into(),
-    });
-    let mut worst = suite.exit_code();
-    if let Err(error) = suite.write_reports() {
-        worst = exit::worst([worst, CommandError::during_run(error.into()).print(ui)]);
+    let wall_time = started.elapsed().into();
+    let finished = lock(journal).finish(SuiteEnd { exit_code, wall_time });
+    let mut suite = lock(journal).fold();
+    if let Err(error) = finished.and(suite.write_reports()) {
+        suite.exit_code = exit::worst([suite.exit_code, CommandError::during_run(error.into()).print(ui)]);
     }
-    end_markdown(args, suite, ui);
-    print_suite(args, suite, ui).await;
+    end_markdown(args, &suite, ui);
+    print_suite(args, &suite, ui).await;
     ui.out(&format!("\n{}", suite.format_totals(ui.width())));
-    if worst == exit::NOTHING_SELECTED {
-        let error = CommandError::new(worst, "every selected scenario is skipped");
+    if suite.exit_code == exit::NOTHING_SELECTED {
+        let error = CommandError::new(suite.exit_code, "every selected scenario is skipped");
         error.with_help("pass --run-skipped to run them anyway").print(ui);
     }
-    Ok(worst)
+    Ok(suite)
 }
 
 /// Creates the directory of a suite, at the `given` path or else in the default location, and makes it the latest.
@@ -279,7 +330,7 @@ pub(super) fn create_suite_dir(given: Option<&Path>) -> Result<PathBuf> {
             .map_err(CommandError::during_run)?,
     };
     run_dir::create_empty(&dir).map_err(CommandError::during_run)?;
-    link_latest(&dir);
+    publish_dir(&dir);
     Ok(dir)
 }
 
@@ -290,6 +341,9 @@ async fn print_suite(args: &RunArgs, suite: &Suite, ui: &Ui) {
     } else {
         Layout::brief(ui)
     };
+    for line in suite.format_not_run(ui.width()) {
+        ui.out(&line);
+    }
     for failure in suite.format_failures(layout) {
         ui.out(&format!("\n{failure}"));
     }
@@ -298,6 +352,14 @@ async fn print_suite(args: &RunArgs, suite: &Suite, ui: &Ui) {
         let read_all = move || dirs.iter().flat_map(|dir| RunMetrics::read(dir)).flatten().collect();
         let metrics: Vec<_> = spawn_blocking(read_all).await.unwrap_or_default();
         ui.out(&format!("\n{}", repeated::summary(&metrics)));
+    }
+}
+
+/// Makes `dir` the latest run, and lets `--failed` find its journal.
+fn publish_dir(dir: &Path) {
+    link_latest(dir);
+    if let Err(error) = run_dir::register(Path::new(""), dir) {
+        tracing::warn!("`--failed` will not know {}: {error}", dir.display());
     }
 }
 
@@ -343,8 +405,9 @@ fn publish_result(args: &RunArgs, result: &RunResult, ui: &Ui) {
 }
 
 /// Returns the options that all runs of this `trialnet run` command share. Fails if `--keep` is used with Kubernetes.
-fn run_options(args: &RunArgs, context: Context<'_>) -> Result<RunOptions> {
-    if args.backend.uses_cluster() && args.keep != Keep::Never {
+fn run_options(args: &RunArgs, runs: &[QueuedRun], context: Context<'_>) -> Result<RunOptions> {
+    let uses_cluster = runs.iter().any(|run| run.loaded.plan.backend().has(Capability::Pod));
+    if uses_cluster && args.keep != Keep::Never {
         let message = "--keep works only on the local backend: in a cluster, node data is deleted with the namespace";
         let help = "use `--hold on-failure` to keep a network for inspection";
         return Err(CommandError::usage(message).with_help(help));

@@ -1,18 +1,17 @@
 //! The options by which `run` and `list` select runs. A run must satisfy each option that is given.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueHint};
 use itertools::Itertools as _;
-use trialnet_model::list;
+use trialnet_model::{count, list};
 use trialnet_report::exit;
-use trialnet_report::run_dir::LATEST;
-use trialnet_report::suite::{Shard, read_failed_runs};
-use trialnet_report::ui::Ui;
+use trialnet_report::suite::{Failure, RunIdentity, Shard};
 
 use super::catalog::{Candidate, Catalog};
+use super::failed::{self, Failed};
 use super::name_filter::{MAX_NAMES, NameFilter};
 use crate::error::{CommandError, Result};
 
@@ -30,11 +29,11 @@ pub(super) struct SelectArgs {
     #[arg(long, value_name = "TAG")]
     skip_tag: Vec<String>,
 
-    /// Select the runs that failed or got no result in DIR, the directory of a run or a suite, and give them the same
-    /// seeds [default DIR: .trialnet/latest].
-    #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, default_missing_value = LATEST)]
+    /// Select the runs that have failed or got no result, and have not passed since, with their seeds, parameters and
+    /// backends. DIR is the directory of a run or a suite [default: all in .trialnet/runs].
+    #[arg(long, value_name = "DIR", require_equals = true)]
     #[arg(value_hint = ValueHint::DirPath, conflicts_with = "shard")]
-    pub(super) failed: Option<PathBuf>,
+    pub(super) failed: Option<Option<PathBuf>>,
 
     /// Also run the selected scenarios that have a `skip` key.
     #[arg(long)]
@@ -49,39 +48,72 @@ pub(super) struct SelectArgs {
 /// A selected run, and the number of the shard that has it.
 pub(super) type ShardedRun<'a> = (Candidate<'a>, usize);
 
+/// What a command line selects.
+pub(super) struct Selection<'a> {
+    /// The runs of all shards.
+    pub(super) runs: Vec<ShardedRun<'a>>,
+    /// With `--failed`: all earlier failures.
+    pub(super) failures: Vec<Failure>,
+    /// The name of each selected failure that cannot be repeated, with the reason.
+    pub(super) missing: Vec<(String, String)>,
+    /// How the runs differ from their failures, and which failures the options have left out.
+    pub(super) notes: Vec<String>,
+}
+
 impl SelectArgs {
-    /// Returns the selected runs of all shards. Fails if there are none.
-    pub(super) fn select<'a>(&self, catalog: &'a Catalog<'_>, ui: &Ui) -> Result<Vec<ShardedRun<'a>>> {
+    /// Returns the selected runs. Fails if there are none.
+    pub(super) fn select<'a>(&self, catalog: &'a Catalog<'_>) -> Result<Selection<'a>> {
         let all = catalog.all_runs();
         self.check_tags(&all)?;
-        let failed = self.failed.as_deref().map(|dir| find_failed(catalog, dir, ui));
-        let failed = failed.transpose()?;
+        let mut failed = match &self.failed {
+            Some(dir) => failed::find(catalog, dir.as_deref())?,
+            None => Failed::default(),
+        };
         // Adding `--failed` to a command line must not make one of its patterns an error.
-        let known = all.iter().chain(failed.iter().flatten());
-        let names = known
-            .map(|candidate| candidate.run.name.as_str())
-            .unique()
-            .collect_vec();
+        let known = all.iter().chain(&failed.runs).map(|candidate| &candidate.run.name);
+        let known = known.chain(failed.failures.iter().map(|failure| &failure.run.name));
+        let names = known.unique().cloned().collect_vec();
+        let names = names.iter().map(String::as_str).collect_vec();
         let only = catalog.args.only.to_filter(&names)?;
         let excluded = NameFilter::new(&self.skip, &names);
+        let accepts_name = |name: &str| only.matches(name) && !excluded.matches(name);
 
-        let mut runs = failed.unwrap_or(all);
-        runs.retain(|Candidate { run, .. }| {
-            only.matches(&run.name) && !excluded.matches(&run.name) && self.accepts_tags(&run.tags)
-        });
-        if runs.is_empty() {
-            let error = CommandError::new(
-                exit::NOTHING_SELECTED,
-                "no run satisfies all of the options that select runs",
-            );
-            return Err(error.with_help("`trialnet list` shows the names and the tags"));
-        }
-        if self.run_skipped {
-            for candidate in &mut runs {
+        let mut left_out = failed.elsewhere;
+        let mut runs = Vec::new();
+        for mut candidate in if self.failed.is_some() { failed.runs } else { all } {
+            if self.run_skipped {
                 candidate.run.skip = None;
             }
+            if !accepts_name(&candidate.run.name) || !self.accepts_tags(&candidate.run.tags) {
+                left_out.extend(candidate.repeats.into_iter().map(|failure| failure.run));
+            } else if self.failed.is_some() && candidate.run.skip.is_some() {
+                let reason = "failed earlier, but is skipped; pass --run-skipped, or leave it out with --skip";
+                failed.missing.push((catalog.identify(&candidate), reason.to_owned()));
+            } else {
+                runs.push(candidate);
+            }
         }
-        Ok(self.assign_shards(runs))
+        let mut missing = Vec::new();
+        for (run, reason) in failed.missing {
+            if accepts_name(&run.name) {
+                missing.push((run.label(), reason));
+            } else {
+                left_out.push(run);
+            }
+        }
+        let left_out = describe_left_out(&left_out);
+        if runs.is_empty() && missing.is_empty() {
+            let message = "no run satisfies all of the options that select runs";
+            let help = left_out.unwrap_or_else(|| "`trialnet list` shows the names and the tags".to_owned());
+            return Err(CommandError::new(exit::NOTHING_SELECTED, message).with_help(help));
+        }
+        let notes = runs.iter().flat_map(|run| run.notes.clone()).chain(left_out);
+        Ok(Selection {
+            notes: notes.unique().collect(),
+            runs: self.assign_shards(runs),
+            failures: failed.failures,
+            missing,
+        })
     }
 
     /// Returns whether this command has the runs of the shard with this number.
@@ -126,27 +158,11 @@ impl SelectArgs {
     }
 }
 
-/// Returns the runs that repeat those which have not succeeded in `dir`. Fails if there are none.
-fn find_failed<'a>(catalog: &'a Catalog<'_>, dir: &Path, ui: &Ui) -> Result<Vec<Candidate<'a>>> {
-    if !dir.exists() {
-        let error = CommandError::usage(format!("no earlier run at {}", dir.display()));
-        return Err(error.with_help("write `--failed=DIR`, with the directory that `--dir` gave the earlier run"));
+fn describe_left_out(failures: &[RunIdentity]) -> Option<String> {
+    if failures.is_empty() {
+        return None;
     }
-    let mut runs = Vec::new();
-    for failed in read_failed_runs(dir)? {
-        let found = catalog.find(&failed);
-        if found.is_empty() {
-            ui.err(&format!("{} did not pass, but is in none of these files", failed.name));
-        }
-        runs.extend(found);
-    }
-    if runs.is_empty() {
-        let message = format!("none of these scenarios failed in {}", dir.display());
-        return Err(CommandError::new(exit::NOTHING_SELECTED, message));
-    }
-    // Several repetitions may have failed with one seed.
-    let distinct = runs
-        .into_iter()
-        .unique_by(|Candidate { file, run, seed }| (file.path.clone(), run.name.clone(), *seed));
-    Ok(distinct.collect())
+    let names = failures.iter().map(RunIdentity::label).unique().collect_vec();
+    let number = count(failures.len(), "earlier failure");
+    Some(format!("the options leave out {number}: {}", list(&names, MAX_NAMES)))
 }

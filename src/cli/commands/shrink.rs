@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, ValueHint};
-use trialnet_model::{Ms, count};
+use trialnet_model::{Capability, Ms, count};
 use trialnet_report::exit;
 use trialnet_report::run_dir::HOME;
 use trialnet_report::ui::{Ui, paint};
@@ -63,6 +63,10 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         args.code.as_deref(),
         trialnet_chains::Registry::current(),
     )?;
+    if args.cluster.is_given() && !failure.plan.backend.has(Capability::Pod) {
+        let error = CommandError::usage(format!("{} did not run on a cluster", args.run_dir.display()));
+        return Err(error.with_help("a run is shrunk on its own backend, so remove the flags for a cluster"));
+    }
     let output = match &args.output {
         Some(output) => output.clone(),
         None => format!("{}-smallest.toml", failure.plan.scenario).into(),

@@ -21,7 +21,7 @@ pub(super) const CODES: &[Code] = &[
     ),
     (
         "run-dir/bad-plan",
-        "plan.json, verdict.json or suite.json cannot be read",
+        "plan.json, verdict.json or the journal of a suite cannot be read",
         "The file was modified or truncated. Run the scenario again.",
     ),
     (
@@ -31,7 +31,7 @@ pub(super) const CODES: &[Code] = &[
     ),
     (
         "run-dir/bad-record",
-        "records.jsonl contains an invalid line",
+        "records.jsonl or journal.jsonl contains an invalid line",
         "Only the last line may be incomplete, which happens if trialnet is killed while writing it. Any other \
          invalid line means that the file was modified after the run, so a verdict could not be trusted.",
     ),

@@ -23,7 +23,7 @@ pub(super) enum Document {
 type Step = fn(Document, &mut Json) -> Result<()>;
 
 /// The step from each format to the next, beginning with the first.
-const STEPS: [Step; (STORED_FORMAT - FIRST_FORMAT) as usize] = [from_2_to_3];
+const STEPS: [Step; (STORED_FORMAT - FIRST_FORMAT) as usize] = [from_2_to_3, from_3_to_4];
 
 /// Changes a document of a known `format` into the current one.
 pub(super) fn migrate(document: Document, format: u32, tree: &mut Json) -> Result<()> {
@@ -60,6 +60,12 @@ fn from_2_to_3(document: Document, tree: &mut Json) -> Result<()> {
         // These have only gained optional keys.
         Document::Report | Document::Entry => Ok(()),
     }
+}
+
+/// These documents have only gained optional keys and variants. The suites of format 3 become journals in
+/// `report/suite/migration.rs`.
+const fn from_3_to_4(_: Document, _: &mut Json) -> Result<()> {
+    Ok(())
 }
 
 fn plan_2_to_3(plan: &mut Json) -> Result<()> {

@@ -10,6 +10,8 @@ use crate::layout::RunDirError;
 
 /// The default parent of run directories, relative to the current directory.
 pub const HOME: &str = ".trialnet";
+/// The directory with those of all runs and suites, or with links to them, relative to the current directory.
+pub const RUNS: &str = ".trialnet/runs";
 /// The symbolic link to the directory of the newest run or suite, relative to the current directory.
 pub const LATEST: &str = ".trialnet/latest";
 
@@ -19,13 +21,12 @@ pub const LATEST: &str = ".trialnet/latest";
 /// # Errors
 /// On an I/O error.
 pub fn default_path(base: &Path, scenario: &str, now: SystemTime, run: &str) -> Result<PathBuf, RunDirError> {
-    let home = base.join(HOME);
-    fs::create_dir_all(home.join("runs"))?;
-    create_git_ignored(&home)?;
+    fs::create_dir_all(base.join(RUNS))?;
+    create_git_ignored(&base.join(HOME))?;
     let time = humantime::format_rfc3339_seconds(now)
         .to_string()
         .replace(['-', ':'], "");
-    Ok(home.join("runs").join(format!("{scenario}-{time}-{run:.6}")))
+    Ok(base.join(RUNS).join(format!("{scenario}-{time}-{run:.6}")))
 }
 
 /// Creates a directory with a `.gitignore` that ignores all of its contents.
@@ -62,6 +63,25 @@ pub fn link_latest(base: &Path, run_dir: &Path) -> std::io::Result<()> {
     let new = home.join(format!("latest.{:08x}", rand::random::<u32>()));
     fs::os::unix::fs::symlink(target.trim_prefix(&home), &new)?;
     fs::rename(&new, base.join(LATEST)).inspect_err(|_| drop(fs::remove_file(&new)))
+}
+
+/// Links to `run_dir` from [`RUNS`] under `base`, so that `--failed` finds its journal. Like [`link_latest`], does
+/// nothing if `base` has no [`HOME`].
+///
+/// # Errors
+/// On an I/O error.
+pub fn register(base: &Path, run_dir: &Path) -> std::io::Result<()> {
+    if !base.join(HOME).is_dir() {
+        return Ok(());
+    }
+    fs::create_dir_all(base.join(RUNS))?;
+    let runs = fs::canonicalize(base.join(RUNS))?;
+    let target = fs::canonicalize(run_dir)?;
+    if target.parent() == Some(&runs) {
+        return Ok(());
+    }
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    fs::os::unix::fs::symlink(&target, runs.join(format!("{name:.64}-{:08x}", rand::random::<u32>())))
 }
 
 /// Returns the shorter name that a directory in [`HOME`] has through [`LATEST`], or else `path`.

@@ -12,7 +12,7 @@ const MAX_BACKLOG_BYTES: usize = 64 << 20;
 
 /// Writes lines without gaps: at any time, the file has a prefix of the bytes that were appended.
 #[derive(Debug)]
-pub(super) struct RecordWriter<W> {
+pub(crate) struct RecordWriter<W> {
     file: W,
     /// The bytes that the file has not accepted yet.
     backlog: Vec<u8>,
@@ -20,7 +20,7 @@ pub(super) struct RecordWriter<W> {
 }
 
 impl<W: Write> RecordWriter<W> {
-    pub(super) const fn new(file: W) -> Self {
+    pub(crate) const fn new(file: W) -> Self {
         Self {
             file,
             backlog: Vec::new(),
@@ -29,7 +29,7 @@ impl<W: Write> RecordWriter<W> {
     }
 
     /// Writes a line at once, so that a SIGKILL can truncate only this one. After an error, a later call writes it.
-    pub(super) fn append(&mut self, line: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, line: &[u8]) -> io::Result<()> {
         self.has_overflowed |= self.backlog.len() > MAX_BACKLOG_BYTES;
         if !self.has_overflowed {
             self.backlog.extend_from_slice(line);
@@ -37,7 +37,7 @@ impl<W: Write> RecordWriter<W> {
         self.write_backlog()
     }
 
-    pub(super) fn write_backlog(&mut self) -> io::Result<()> {
+    pub(crate) fn write_backlog(&mut self) -> io::Result<()> {
         while !self.backlog.is_empty() {
             match self.file.write(&self.backlog) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

@@ -1,16 +1,18 @@
 //! Merges the directories of a suite's shards into one directory, which is like that of a suite that was not split.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
 use itertools::Itertools as _;
 
-use super::{NotRun, SelectedRun, Shard, Suite, SuiteEnd};
-use crate::exit;
+use super::identity::{RunIdentity, SelectedRun};
+use super::journal::{Journal, JournalEntry, JournalHeader, OWN_DIR, SuiteEnd};
+use super::{Shard, Suite};
 use crate::layout::{PLAN, RunDirError};
-use crate::run_dir::RunDirAllocator;
+use crate::run_dir::{RunDirAllocator, write_atomically};
+use crate::{exit, page};
 
 /// The directory in which a run keeps the nodes' data, which is not copied.
 const HOMES: &str = "homes";
@@ -24,9 +26,9 @@ pub enum MergeError {
     /// Two directories have this shard.
     #[error("shard {} is in both {} and {}", .0, .1.display(), .2.display())]
     Duplicate(Shard, PathBuf, PathBuf),
-    /// The suites in two directories have different runs, or different numbers of shards.
-    #[error("{} and {} are shards of different suites", .0.display(), .1.display())]
-    DifferentSuites(PathBuf, PathBuf),
+    /// The shards in two directories have run different things. The text names the first difference.
+    #[error("{} and {} are shards of different suites: they differ in {}", .0.display(), .1.display(), .2)]
+    DifferentSuites(PathBuf, PathBuf, String),
     /// A directory cannot be read.
     #[error(transparent)]
     Read(#[from] RunDirError),
@@ -36,155 +38,256 @@ pub enum MergeError {
 #[derive(Debug)]
 pub struct Shards {
     count: usize,
-    selected: Vec<SelectedRun>,
-    by_number: BTreeMap<usize, Suite>,
+    by_number: BTreeMap<usize, Journal>,
 }
 
 impl Shards {
-    /// Reads the shards in and below `dirs`.
+    /// Reads the shards in and below `dirs`. A suite that is not split counts only if it is one of the `dirs`.
     ///
     /// # Errors
     /// If there is none, or if they do not belong together. A missing shard is not an error.
     pub fn find(dirs: &[PathBuf]) -> Result<Self, MergeError> {
         let mut found = Vec::new();
         for dir in dirs {
-            search(dir, &mut found)?;
+            search(dir, true, &mut found)?;
         }
-        let (shard, first) = found.first().ok_or(MergeError::NoShard)?;
-        let first_dir = first.dir.clone();
+        let (first, others) = found.split_first().ok_or(MergeError::NoShard)?;
+        for other in others {
+            if let Some(difference) = compare_selections(first, other) {
+                return Err(MergeError::DifferentSuites(
+                    first.dir.clone(),
+                    other.dir.clone(),
+                    difference,
+                ));
+            }
+        }
+        compare_checksums(&found)?;
         let mut shards = Self {
-            count: shard.count,
-            selected: first.selected.clone(),
+            count: shard_of(first).count,
             by_number: BTreeMap::new(),
         };
-        for (shard, suite) in found {
-            let has_same_runs = suite
-                .selected
-                .iter()
-                .map(identity)
-                .eq(shards.selected.iter().map(identity));
-            if shard.count != shards.count || !has_same_runs {
-                return Err(MergeError::DifferentSuites(first_dir, suite.dir));
-            }
+        for journal in found {
+            let shard = shard_of(&journal);
             if let Some(other) = shards.by_number.remove(&shard.number) {
-                return Err(MergeError::Duplicate(shard, other.dir, suite.dir));
+                return Err(MergeError::Duplicate(shard, other.dir, journal.dir));
             }
-            shards.by_number.insert(shard.number, suite);
+            shards.by_number.insert(shard.number, journal);
         }
         Ok(shards)
     }
 
-    /// Copies the run directories into the empty directory `dir`, and returns the whole suite. The runs of a shard that
-    /// is missing or unfinished have no result. The wall time is that of the slowest shard.
+    /// Copies the run directories into the empty directory `dir`, writes its journal, and returns the whole suite. The
+    /// wall time is that of the slowest shard.
     ///
     /// # Errors
     /// On an I/O error.
-    pub fn merge(mut self, dir: &Path) -> io::Result<Suite> {
-        let mut whole = Suite {
-            dir: dir.to_owned(),
-            selected: self.selected,
-            ..Suite::default()
+    pub fn merge(&self, dir: &Path) -> Result<Suite, RunDirError> {
+        let first = self.by_number.values().next().expect("there is at least one shard");
+        let header = JournalHeader {
+            shard: None,
+            ..first.header
         };
+        let mut whole = Journal::with_header(dir, header);
+        // Only its own shard knows the seed of a run.
+        let own_selections: BTreeMap<_, _> = (self.by_number.iter())
+            .map(|(number, part)| (*number, first_repetition(part)))
+            .collect();
+        let selected = first_repetition(first);
+        for (position, run) in selected.iter().enumerate() {
+            let own = own_selections.get(&run.shard).map_or(*run, |own| own[position]);
+            whole.select(own.clone());
+        }
+
+        let mut dirs = RunDirAllocator::new(dir);
         let mut end = SuiteEnd::default();
         for number in 1..=self.count {
             let shard = Shard {
                 number,
                 count: self.count,
             };
-            let Some(part) = self.by_number.remove(&number) else {
-                whole.add_lost_shard(shard, "is missing");
-                continue;
-            };
-            // Only its own shard knows the seed of a run.
-            for (run, own) in whole.selected.iter_mut().zip(part.selected) {
-                if own.shard == number {
-                    *run = own;
+            let part = self.by_number.get(&number);
+            if let Some(part) = part {
+                copy_entries(part, selected.len(), &mut whole, &mut dirs)?;
+            }
+            match part.map(Journal::end) {
+                None => abandon_shard(&mut whole, shard, "is missing"),
+                Some(None) => abandon_shard(&mut whole, shard, "did not finish"),
+                Some(Some(part_end)) => {
+                    end.exit_code = exit::worst([end.exit_code, part_end.exit_code]);
+                    end.wall_time = end.wall_time.max(part_end.wall_time);
                 }
             }
-            let Some(part_end) = part.end else {
-                whole.add_lost_shard(shard, "did not finish");
-                continue;
-            };
-            end.exit_code = exit::worst([end.exit_code, part_end.exit_code]);
-            end.wall_time = end.wall_time.max(part_end.wall_time);
-            whole.results.extend(part.results);
-            whole.not_run.extend(part.not_run);
         }
-        if !whole.not_run.is_empty() {
-            end.exit_code = exit::worst([end.exit_code, exit::INCONCLUSIVE]);
-        }
-        whole.qualify_names();
-        whole.finish(end);
-        whole.copy_attempts()?;
-        Ok(whole)
+        whole.finish(end)?;
+        // The fold comes first, because a journal that is being written does not read the runs that were killed.
+        let suite = whole.fold();
+        whole.store_in(dir)?;
+        Ok(suite)
     }
 }
 
-/// Returns what all shards must agree on. The path of a file may depend on the CI runner.
-fn identity(run: &SelectedRun) -> (&str, usize, bool) {
-    (&run.name, run.shard, run.skip.is_some())
+fn shard_of(journal: &Journal) -> Shard {
+    journal.header.shard.unwrap_or(Shard::WHOLE)
 }
 
-fn search(dir: &Path, found: &mut Vec<(Shard, Suite)>) -> Result<(), RunDirError> {
+/// Returns the runs that each shard has selected at its start.
+fn first_repetition(journal: &Journal) -> Vec<&SelectedRun> {
+    let runs = journal.histories().into_iter().map(|run| run.selected);
+    runs.take_while(|run| run.repetition.is_none_or(|number| number == 1))
+        .collect()
+}
+
+fn search(dir: &Path, is_given: bool, found: &mut Vec<Journal>) -> Result<(), RunDirError> {
     if !dir.is_dir() {
         return Err(RunDirError::Missing(dir.to_owned()));
     }
-    if let Some(suite) = Suite::read(dir)? {
-        found.extend(suite.shard.map(|shard| (shard, suite)));
+    if dir.join(PLAN).exists() {
         return Ok(());
     }
-    if dir.join(PLAN).exists() {
+    if let Some(journal) = Journal::read(dir)? {
+        if is_given || journal.header.shard.is_some() {
+            found.push(journal);
+        }
         return Ok(());
     }
     let mut entries: Vec<_> = fs::read_dir(dir)?.try_collect()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         if entry.file_type()?.is_dir() {
-            search(&entry.path(), found)?;
+            search(&entry.path(), false, found)?;
         }
     }
     Ok(())
 }
 
-impl Suite {
-    /// Adds the runs of a shard without results to those that were not run.
-    fn add_lost_shard(&mut self, shard: Shard, problem: &str) {
-        let runs = self.selected.iter();
-        let lost = runs.filter(|run| run.shard == shard.number && run.skip.is_none());
-        let mut names = lost.map(|run| run.name.clone()).collect_vec();
-        if names.is_empty() {
-            names.push(format!("shard {shard}"));
+/// Describes the first difference between what two shards were told to run.
+fn compare_selections(one: &Journal, other: &Journal) -> Option<String> {
+    if shard_of(one).count != shard_of(other).count {
+        return Some("the number of shards".to_owned());
+    }
+    if one.header.repetitions != other.header.repetitions {
+        return Some("the number of repetitions".to_owned());
+    }
+    let [runs, other_runs] = [one, other].map(first_repetition);
+    if runs.len() != other_runs.len() {
+        return Some(format!("the number of runs: {} and {}", runs.len(), other_runs.len()));
+    }
+    for (run, other) in runs.into_iter().zip(other_runs) {
+        let name = &run.identity.name;
+        if *name != other.identity.name {
+            return Some(format!("their runs: {name} and {}", other.identity.name));
         }
-        for name in names {
-            let error = Some(format!("shard {shard} {problem}"));
-            self.not_run.push(NotRun { name, error });
+        if run.skip.is_some() != other.skip.is_some() || run.shard != other.shard {
+            return Some(format!("whether {name} is skipped"));
+        }
+        if let Some(difference) = compare_runs(&run.identity, &other.identity) {
+            return Some(difference);
         }
     }
+    None
+}
 
-    /// Adds its file to the name of each run whose namesake was in another shard.
-    fn qualify_names(&mut self) {
-        let runs = self.selected.iter().unique_by(|run| (&run.name, &run.file));
-        let files = runs.counts_by(|run| &run.name);
-        for result in &mut self.results {
-            let name = &result.last.report.scenario;
-            let qualified = format!("{name} in {}", result.file.display());
-            if files.get(name).is_some_and(|files| *files > 1) && !result.name.starts_with(&qualified) {
-                result.name = result.name.replacen(name, &qualified, 1);
+/// Describes the first difference between two records of a run. The path of its file may depend on the CI runner.
+fn compare_runs(one: &RunIdentity, other: &RunIdentity) -> Option<String> {
+    // Format 3 has no identity for the runs of other shards.
+    if one.hash.is_none() || other.hash.is_none() {
+        return None;
+    }
+    for name in one.params.keys().chain(other.params.keys()) {
+        let [value, other_value] = [one, other].map(|run| run.params.get(name).map_or("none", |param| &param.value));
+        if value != other_value {
+            return Some(format!(
+                "the parameter `{name}` of {}: {value} and {other_value}",
+                one.name
+            ));
+        }
+    }
+    if one.backend != other.backend {
+        return Some("the backend".to_owned());
+    }
+    (one.hash != other.hash).then(|| format!("the scenario of {}", one.name))
+}
+
+/// Fails if two shards have used a binary, an image or a file of the same name, but with other content.
+fn compare_checksums(shards: &[Journal]) -> Result<(), MergeError> {
+    let mut seen = BTreeMap::new();
+    for shard in shards {
+        let attempts = shard.histories().into_iter().flat_map(|run| run.attempts);
+        for (name, checksum) in attempts.flat_map(|attempt| attempt.checksums).collect::<BTreeSet<_>>() {
+            let (dir, first) = *seen.entry(name).or_insert((&shard.dir, checksum));
+            if first != checksum && *dir != shard.dir {
+                let difference = format!("{name}: SHA-256 {first:.12} and {checksum:.12}");
+                return Err(MergeError::DifferentSuites(dir.clone(), shard.dir.clone(), difference));
             }
         }
     }
+    Ok(())
+}
 
-    fn copy_attempts(&mut self) -> io::Result<()> {
-        let mut dirs = RunDirAllocator::new(&self.dir);
-        for result in &mut self.results {
-            for attempt in result.retried.iter_mut().chain([&mut result.last]) {
-                let copy = dirs.allocate(&attempt.dir_name());
-                copy_run_dir(&attempt.dir, &copy)?;
-                attempt.dir = copy;
+/// Appends the entries of the shard `part` to `whole`, which already has the first `shared` runs, and copies the run
+/// directories.
+fn copy_entries(
+    part: &Journal,
+    shared: usize,
+    whole: &mut Journal,
+    dirs: &mut RunDirAllocator,
+) -> Result<(), RunDirError> {
+    let mut numbers = Vec::new();
+    for mut entry in part.entries.iter().cloned() {
+        match &mut entry {
+            JournalEntry::Selected(_) if numbers.len() < shared => numbers.push(numbers.len()),
+            JournalEntry::Selected(run) => numbers.push(whole.select(run.clone())),
+            JournalEntry::Started { run, dir, checksums } => {
+                let source = part
+                    .attempt_dir(dir)
+                    .ok()
+                    .filter(|source| dir != OWN_DIR && source.is_dir());
+                let name = source.as_ref().map_or("missing", |_| dir.as_str());
+                let copy = dirs.allocate(name);
+                if let Some(source) = source {
+                    copy_run_dir(&source, &copy)?;
+                    add_missing_page(&copy)?;
+                }
+                let name = copy.file_name().unwrap_or_default().to_string_lossy();
+                whole.start(numbers[*run], &name, checksums.clone());
             }
+            JournalEntry::Ended { run, .. } | JournalEntry::Abandoned { run, .. } => {
+                *run = numbers[*run];
+                whole.append(entry);
+            }
+            JournalEntry::Carried(_) | JournalEntry::Missing(_) | JournalEntry::Note(_) => whole.append(entry),
+            JournalEntry::End(_) => {}
         }
-        Ok(())
     }
+    Ok(())
+}
+
+/// Gives the runs of a shard without an end the reason why they have no result.
+fn abandon_shard(whole: &mut Journal, shard: Shard, problem: &str) {
+    let error = format!("shard {shard} {problem}");
+    let mut lost = Vec::new();
+    for (number, run) in whole.histories().iter().enumerate() {
+        if run.selected.shard == shard.number && whole.owes(run.selected) && whole.exit_code_of(run).is_none() {
+            lost.push(number);
+        }
+    }
+    if lost.is_empty() {
+        whole.add_missing(format!("shard {shard}"), &error);
+    }
+    for run in lost {
+        whole.abandon(run, &error);
+    }
+}
+
+/// Writes the HTML report of a run that was killed, if its records allow that.
+fn add_missing_page(run_dir: &Path) -> io::Result<()> {
+    let path = run_dir.join(page::FILE);
+    if !path.exists()
+        && let Ok(html) = page::page(run_dir)
+    {
+        write_atomically(&path, html.as_bytes())?;
+    }
+    Ok(())
 }
 
 /// Copies the regular files of a run directory, without the nodes' data.
@@ -202,117 +305,4 @@ fn copy_run_dir(from: &Path, to: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use trialnet_model::Ms;
-    use trialnet_model::record::Event;
-    use trialnet_samples::run as sample;
-
-    use super::*;
-    use crate::layout::VERDICT;
-    use crate::run_dir::RunDir;
-    use crate::suite::read_failed_runs;
-
-    /// Writes one of two shards, each of which passes a run named `kill-one`, to `parent/NUMBER`.
-    fn write_shard(parent: &Path, number: usize) -> Suite {
-        let dir = parent.join(number.to_string());
-        let mut result = crate::suite::tests::result(sample::passed());
-        result.file = format!("{number}.toml").into();
-        result.last.dir = dir.join("kill-one");
-        let mut run_dir = RunDir::create(&result.last.dir, &sample::plan(), "").unwrap();
-        run_dir.event(&Event::Done(sample::passed())).unwrap();
-        let selected = [1, 2].map(|shard| SelectedRun {
-            name: "kill-one".to_owned(),
-            file: format!("{shard}.toml"),
-            shard,
-            seed: if shard == number {
-                Some(result.last.report.seed)
-            } else {
-                None
-            },
-            skip: None,
-        });
-        let mut suite = Suite {
-            dir,
-            shard: Some(Shard { number, count: 2 }),
-            selected: selected.into(),
-            results: vec![result],
-            ..Suite::default()
-        };
-        suite.finish(SuiteEnd {
-            exit_code: exit::PASSED,
-            wall_time: Ms::secs(20) * number as u64,
-        });
-        suite.write_manifest().unwrap();
-        suite
-    }
-
-    /// Merges two shards, after `damage` has changed the second.
-    fn merge(damage: fn(Suite)) -> (tempfile::TempDir, Result<Suite, MergeError>) {
-        let temp = tempfile::tempdir().unwrap();
-        write_shard(temp.path(), 1);
-        damage(write_shard(temp.path(), 2));
-        let whole = temp.path().join("whole");
-        fs::create_dir(&whole).unwrap();
-        let merged = Shards::find(&[temp.path().to_owned()]).map(|shards| shards.merge(&whole).unwrap());
-        (temp, merged)
-    }
-
-    #[test]
-    fn all_shards_give_one_suite_that_can_be_read_again() {
-        let (_temp, merged) = merge(drop);
-        let merged = merged.unwrap();
-        merged.write_reports().unwrap();
-        let suite = Suite::read(&merged.dir).unwrap().unwrap();
-        let names = suite.results.iter().map(|result| &result.name).collect_vec();
-        assert_eq!(names, ["kill-one in 1.toml", "kill-one in 2.toml"]);
-        assert_eq!(
-            (suite.exit_code(), suite.rounded_wall_time()),
-            (exit::PASSED, Ms::secs(40))
-        );
-        assert!(suite.dir.join("kill-one-2/report.html").is_file());
-        assert_eq!(read_failed_runs(&suite.dir).unwrap(), []);
-    }
-
-    #[test]
-    fn a_run_without_a_result_prevents_a_pass_and_counts_as_failed() {
-        let damages: [fn(Suite); 3] = [
-            |shard| fs::remove_dir_all(shard.dir).unwrap(),
-            |shard| fs::remove_file(shard.results[0].last.dir.join(VERDICT)).unwrap(),
-            |shard| Suite { end: None, ..shard }.write_manifest().unwrap(),
-        ];
-        for damage in damages {
-            let (_temp, merged) = merge(damage);
-            let suite = merged.unwrap();
-            suite.write_reports().unwrap();
-            assert_eq!(
-                (suite.exit_code(), suite.headline().0),
-                (exit::INCONCLUSIVE, "NOT PASSED")
-            );
-            assert_eq!(suite.junit().unwrap().matches("<error ").count(), 1);
-            let [failed] = read_failed_runs(&suite.dir).unwrap().try_into().unwrap();
-            assert_eq!(failed.file, Some("2.toml".into()));
-        }
-    }
-
-    #[test]
-    fn shards_that_do_not_belong_together_are_rejected() {
-        let (_temp, twice) = merge(|shard| drop(write_shard(&shard.dir.with_file_name("again"), 1)));
-        assert!(matches!(twice, Err(MergeError::Duplicate(..))), "{twice:?}");
-        let changes: [fn(&mut Suite); 2] = [
-            |shard| shard.selected.truncate(1),
-            |shard| shard.shard = Some(Shard { number: 2, count: 3 }),
-        ];
-        for change in changes {
-            let temp = tempfile::tempdir().unwrap();
-            write_shard(temp.path(), 1);
-            let mut second = write_shard(temp.path(), 2);
-            change(&mut second);
-            second.write_manifest().unwrap();
-            let found = Shards::find(&[temp.path().to_owned()]);
-            assert!(matches!(found, Err(MergeError::DifferentSuites(..))), "{found:?}");
-        }
-    }
 }

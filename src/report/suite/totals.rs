@@ -47,14 +47,18 @@ impl Suite {
         lines
     }
 
-    /// Renders the number of runs of each status, the slowest runs, and the paths of the JUnit file and the index page.
+    /// Renders the notes, the number of runs of each status, the slowest runs, and the paths of the reports.
     #[must_use]
     pub fn format_totals(&self, width: usize) -> String {
         let (headline, color) = self.headline();
         let time = self.rounded_wall_time();
         let totals = wrap(&format!("{headline} in {time}: {}", self.count_statuses()), width, 3).join("\n");
         let dir = short_path(&self.dir);
-        let mut lines = vec![totals.replacen(headline, &color(headline), 1)];
+        let mut lines = Vec::new();
+        for note in &self.notes {
+            lines.push(format_labeled(&paint::warn("note:"), note, width));
+        }
+        lines.push(totals.replacen(headline, &color(headline), 1));
         if self.results.len() > 1 {
             lines.push(self.format_slowest(width));
         }
@@ -85,7 +89,7 @@ impl Suite {
 
     /// Returns the result of the whole suite, and its color.
     pub(super) fn headline(&self) -> (&'static str, fn(&str) -> String) {
-        let exit_code = self.exit_code();
+        let exit_code = self.exit_code;
         let has_error = !self.not_run.is_empty() || !matches!(exit_code, exit::PASSED | exit::NOTHING_SELECTED);
         match self.results.iter().map(RunResult::status).max() {
             Some(Status::Failed) => ("FAILED", paint::bad),
@@ -96,8 +100,7 @@ impl Suite {
     }
 
     pub(super) fn rounded_wall_time(&self) -> Ms {
-        let time = self.end.unwrap_or_default().wall_time;
-        Ms::secs(time.0.saturating_add(500) / 1000)
+        Ms::secs(self.wall_time.0.saturating_add(500) / 1000)
     }
 
     pub(super) fn count_statuses(&self) -> String {

@@ -7,15 +7,19 @@ use trialnet_model::record::reading::text_of;
 use trialnet_model::verdict::Report;
 use trialnet_model::{BackendKind, Plan};
 
+use crate::suite::portable_path;
+
 /// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
-pub(super) fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> String {
+/// `is_copy` says that `file` is in the run directory, and so has the parameters and the cluster file itself.
+pub(super) fn reproduce_command(file: &Path, is_copy: bool, report: &Report, plan: &Plan) -> String {
     let mut command = vec![format!("trialnet run {}", quote(&file.to_string_lossy()))];
     for (name, value) in &plan.params {
         // The command reads a masked value from the environment again.
         let mut masked = secrets::referenced_variables(value.as_str().unwrap_or_default());
         let is_from_environment = masked.any(|source| !source.starts_with("params."));
-        if !is_from_environment && !plan.matrix.contains_key(&format!("params.{name}")) {
-            command.push(format!("--set {name}={}", quote(&text_of(value))));
+        let is_stored = is_copy && secrets::referenced_variables(&text_of(value)).next().is_none();
+        if !is_from_environment && !is_stored && !plan.matrix.contains_key(&format!("params.{name}")) {
+            command.push(format!("--set {name}={}", quote(&portable_path(&text_of(value)))));
         }
     }
     if !plan.matrix.is_empty() {
@@ -31,8 +35,8 @@ pub(super) fn reproduce_command(file: &Path, report: &Report, plan: &Plan) -> St
     if report.backend != BackendKind::default() {
         command.push(format!("--backend {}", report.backend.as_str()));
     }
-    if let Some(cluster_file) = &plan.kubernetes.cluster_file {
-        command.push(format!("--cluster-file {}", quote(cluster_file)));
+    if let Some(cluster_file) = plan.kubernetes.cluster_file.as_ref().filter(|_| !is_copy) {
+        command.push(format!("--cluster-file {}", quote(&portable_path(cluster_file))));
     }
     if let Some(namespace) = &plan.kubernetes.namespace {
         command.push(format!("--namespace {namespace}"));
@@ -60,7 +64,7 @@ mod tests {
     #[test]
     fn reproduce_command_selects_the_same_run() {
         let (mut report, mut plan) = (sample::passed(), sample::plan());
-        let again = |report: &Report, plan: &Plan| reproduce_command(Path::new("a b.toml"), report, plan);
+        let again = |report: &Report, plan: &Plan| reproduce_command(Path::new("a b.toml"), false, report, plan);
         assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --seed 42");
         plan.matrix.insert("version".into(), "0.38.17".into());
         plan.scenario = "a-0-38-17".into();
@@ -78,6 +82,19 @@ mod tests {
         assert_eq!(again(&report, &plan), "trialnet run 'a b.toml' --only a-0-38-17");
         plan.skip = Some("too slow".into());
         assert!(again(&report, &plan).ends_with(" --run-skipped"));
+    }
+
+    #[test]
+    fn the_command_has_no_path_of_the_host_that_ran_it() {
+        let (report, mut plan) = (sample::passed(), sample::plan());
+        let binary = std::env::current_dir().unwrap().join("build/node");
+        plan.params.insert("binary".into(), binary.to_str().into());
+        let command = |is_copy| reproduce_command(Path::new("a.toml"), is_copy, &report, &plan);
+        assert_eq!(
+            command(false),
+            "trialnet run a.toml --set binary=./build/node --seed 42"
+        );
+        assert_eq!(command(true), "trialnet run a.toml --seed 42");
     }
 
     #[test]

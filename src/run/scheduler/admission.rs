@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::demand::{Demand, Requests};
 use super::host::Spare;
+use super::starvation::Waits;
 
 /// The share of the cores that should stay idle, for the bursts of work at each block.
 const CPU_RESERVE: f64 = 0.1;
@@ -37,8 +38,7 @@ pub(super) struct Tenant {
     pub(super) stage: Stage,
     /// Whether another run has run at the same time.
     pub(super) had_neighbors: bool,
-    /// Whether its nodes or its polls have waited for a CPU.
-    pub(super) has_waited: bool,
+    pub(super) waits: Waits,
 }
 
 /// What a cluster had free before the first run.

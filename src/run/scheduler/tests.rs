@@ -1,8 +1,9 @@
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{CpuWait, TimedRecord};
-use trialnet_model::verdict::Verdict;
+use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{BackendKind, Ms};
 
 use super::*;
@@ -196,24 +197,61 @@ async fn a_remote_cluster_limits_its_runs_by_their_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_run_without_a_result_that_had_neighbors_was_starved() {
-    let plan = plan("");
-    for report in trialnet_samples::run::every_verdict() {
-        for (has_neighbor, has_waited) in [(true, true), (true, false), (false, true)] {
-            let (scheduler, _) = scheduler(0);
-            let slot = try_admit(&scheduler, &plan).await.unwrap();
-            if has_neighbor {
-                try_admit(&scheduler, &plan).await.unwrap();
-            }
-            if has_waited {
-                slot.observe(&cpu_wait());
-            }
-            let mut report = report.clone();
-            report.findings.retain(|finding| !shows_overload(finding.code));
-            let has_no_result = matches!(report.verdict, Verdict::Infrastructure | Verdict::Inconclusive);
-            let expected = has_no_result && has_neighbor && has_waited;
-            assert_eq!(slot.was_starved(&plan, &report), expected, "{}", report.verdict);
+async fn only_a_measured_shortage_beside_other_runs_is_starvation() {
+    let timeout = FindingCode::Infra(InfraCode::StartTimeout);
+    // Each run ends after 20 s. Its nodes have waited for a CPU during each of these seconds.
+    for (code, class, has_neighbor, seconds, expected) in [
+        (timeout, Class::Infrastructure, true, 1..21, true),
+        (timeout, Class::Infrastructure, true, 16..21, true),
+        (timeout, Class::Infrastructure, true, 0..0, false),
+        (timeout, Class::Infrastructure, true, 1..9, false),
+        (timeout, Class::Infrastructure, true, 19..21, false),
+        (timeout, Class::Infrastructure, false, 1..21, false),
+        (InfraCode::ExitAtStart.into(), Class::Infrastructure, true, 1..21, false),
+        (InfraCode::OutOfMemory.into(), Class::Infrastructure, true, 0..0, true),
+        (FindingCode::EvidenceGap, Class::Inconclusive, true, 1..2, true),
+        (FindingCode::EvidenceGap, Class::Inconclusive, true, 0..0, false),
+        (FindingCode::SafetyFork, Class::SafetyViolated, true, 1..21, false),
+    ] {
+        let plan = plan("");
+        let (scheduler, _) = scheduler(0);
+        let slot = try_admit(&scheduler, &plan).await.unwrap();
+        if has_neighbor {
+            try_admit(&scheduler, &plan).await.unwrap();
         }
+        let observe = |second, record| {
+            slot.observe(&Event::Record(TimedRecord {
+                at: Ms::secs(second),
+                record,
+            }))
+        };
+        for second in seconds.clone() {
+            // Two nodes that wait at the same time lose that time once.
+            for node in ["validator-0", "validator-1"] {
+                let wait = CpuWait {
+                    waited: Ms::secs(1),
+                    ..CpuWait::default()
+                };
+                observe(
+                    second,
+                    Record::CpuWait {
+                        node: node.to_owned(),
+                        component: String::new(),
+                        wait,
+                    },
+                );
+            }
+        }
+        observe(20, Record::Phase(Phase::TearingDown));
+        observe(60, Record::Tick);
+        let mut report = trialnet_samples::run::violated();
+        report.verdict = class;
+        report.findings = vec![Finding {
+            code,
+            class,
+            ..trialnet_samples::run::fork()
+        }];
+        assert_eq!(slot.was_starved(&plan, &report), expected, "{code}, {seconds:?}");
     }
 }
 

@@ -35,6 +35,9 @@ pub(crate) fn read_scenario<'a>(source: &'a Source, out: &mut Vec<Problem>) -> O
         raw::expand_validators(&mut root);
         return Some(root);
     }
+    if let Some(base) = base_path(source.name(), source.text()) {
+        source.set_extends(&base.at);
+    }
     let mut merged = DeTable::new();
     // Tables are read in the order of their spans, so inherited groups and networks come first.
     for (name, text) in files.into_iter().rev() {

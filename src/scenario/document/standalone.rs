@@ -80,7 +80,7 @@ impl Additions {
     }
 }
 
-fn append_table(text: &mut String, name: &str, table: Table) {
+pub(crate) fn append_table(text: &mut String, name: &str, table: Table) {
     let mut document = DocumentMut::new();
     document.insert(name, Item::Table(table));
     text.push('\n');
@@ -102,10 +102,12 @@ pub(crate) fn write(source: &Source, root: &DeTable<'_>, paths: Paths, additions
     with_name(source.name(), &additions.write_into(text))
 }
 
-/// Returns whether the scenario `text` depends on base files or has parameters.
+/// Returns whether the scenario `text` depends on base files, has parameters, or has paths that may have been moved.
 fn is_composed(text: &str) -> bool {
     let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
-    root.contains_key("extends") || root.contains_key("params")
+    ["extends", "params", "origin"]
+        .iter()
+        .any(|key| root.contains_key(*key))
 }
 
 /// Returns the `text` of the scenario `file` with its default name written out, so that a copy keeps that name.
@@ -114,14 +116,19 @@ fn with_name(file: &str, text: &str) -> String {
     if root.contains_key("name") || root.contains_key("extends") {
         return text.to_owned();
     }
+    let name = Table::from_iter([("name", default_name(Path::new(file)))]);
+    insert_at_top(text, &name.to_string())
+}
+
+/// Returns the scenario `text` with further `lines` before its first key.
+pub(crate) fn insert_at_top(text: &str, lines: &str) -> String {
     // Editors look for the schema in the first line.
     let header = text
         .split_inclusive('\n')
         .next()
         .filter(|line| line.starts_with("#:schema"));
     let (header, rest) = text.split_at(header.map_or(0, str::len));
-    let name = Table::from_iter([("name", default_name(Path::new(file)))]);
-    format!("{header}{name}{rest}")
+    format!("{header}{lines}{rest}")
 }
 
 /// Returns the text of a standalone scenario file, without comments, for the `[matrix]` combination that `run` was

@@ -12,6 +12,7 @@ use trialnet_model::number::would_round;
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::record::load::Threshold;
 use trialnet_model::sync::lock;
+use trialnet_template::MAX_SEGMENTS;
 
 use super::read::{At, Input, Read};
 use super::table::Definitions;
@@ -373,8 +374,20 @@ pub(crate) struct Config(pub(crate) Vec<(At<String>, At<Value>)>);
 
 impl Read for Config {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let entries = from.dotted_entries("`config`", out)?.into_iter();
-        let read = entries.map(|(key, entry)| Some((At::new(&entry.key, key), entry.read(out)?)));
+        let entries = from.dotted_entries("`config`", out)?;
+        // Chains build and drop the tables of a key recursively. The first part may name a file, such as `app`.
+        if let Some((_, entry)) = entries
+            .iter()
+            .find(|(key, _)| key.split('.').nth(MAX_SEGMENTS + 1).is_some())
+        {
+            let message = format!("a key may have at most {MAX_SEGMENTS} dot-separated parts");
+            let problem = Problem::new(code::CONFIG, &entry.key, message).label("too many parts");
+            out.push(problem.help("write the key as the chain's configuration file has it"));
+            return None;
+        }
+        let read = entries
+            .into_iter()
+            .map(|(key, entry)| Some((At::new(&entry.key, key), entry.read(out)?)));
         read.collect::<Option<_>>().map(Self)
     }
 

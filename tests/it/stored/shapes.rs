@@ -15,7 +15,7 @@ use trialnet_model::codes::{self, FindingCode};
 /// The directories that declare the stored types.
 const SOURCES: [&str; 3] = ["src/model", "src/state", "src/report/suite"];
 /// The types of the stored files.
-const ROOTS: [&str; 9] = [
+const ROOTS: [&str; 10] = [
     "Plan",
     "PlanDocument",
     "TimedRecord",
@@ -24,7 +24,8 @@ const ROOTS: [&str; 9] = [
     "Inventory",
     "Session",
     "Entry",
-    "SuiteManifest",
+    "JournalHeader",
+    "JournalEntry",
 ];
 
 /// The declarations by the name of their type. Several modules may use one name.

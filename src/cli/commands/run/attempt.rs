@@ -1,76 +1,90 @@
 //! One attempt at a run, as the terminal shows it.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;
+use trialnet_model::sync::lock;
 use trialnet_model::verdict::Verdict;
 use trialnet_report::run_dir::relative_path;
-use trialnet_report::suite::{Attempt, RunResult};
+use trialnet_report::suite::{Attempt, Checksums, Journal, RunResult, SelectedRun};
 use trialnet_report::terminal::{Terminal, Verbosity};
-use trialnet_report::text::prefixed;
 use trialnet_report::ui::Ui;
 use trialnet_run::detached::{DEFAULT_LIFETIME, Detached, Detachment};
 use trialnet_run::scheduler::Slot;
 use trialnet_run::{Mode, RunOptions, RunOutcome, detached};
-use trialnet_scenario::LoadedScenario;
+use trialnet_scenario::{LoadedScenario, with_origin, with_seed};
 use trialnet_tasks as tasks;
 
-use super::{Hold, RunArgs, at_first_event, link_latest, print_leftovers};
-use crate::commands::scenarios::FileRun;
+use super::{Hold, RunArgs, at_first_event, checksums, print_leftovers, publish_dir};
 use crate::commands::status::render_with_commands;
 use crate::commands::watch;
 use crate::error::{CommandError, Result};
 
+/// The journal of the command, to which its concurrent runs append.
+pub(super) type SharedJournal = Arc<Mutex<Journal>>;
+
 /// A run that waits for its next attempt.
 #[derive(Clone)]
 pub(super) struct QueuedRun {
-    /// See [`RunResult::name`].
-    pub(super) name: String,
-    pub(super) file: PathBuf,
+    pub(super) selected: SelectedRun,
+    /// The run's number in the journal; `None` until a further repetition gets its turn.
+    pub(super) number: Option<usize>,
     pub(super) loaded: LoadedScenario,
+    /// The seed of every repetition; `None` if each gets that of the file, or a new one.
+    pub(super) fixed_seed: Option<u64>,
+    /// The checksums of the failures that the run repeats.
+    pub(super) failed_checksums: Vec<Checksums>,
     pub(super) retried: Vec<Attempt>,
-    /// The directory of the last attempt if other runs have starved that. The next attempt replaces it.
-    pub(super) starved_dir: Option<PathBuf>,
 }
 
 impl QueuedRun {
-    /// Queues one of the runs `all`.
-    pub(super) fn new((file, loaded): FileRun, all: &[FileRun], repetition: Option<usize>) -> Self {
-        let name = loaded.plan.name();
-        let is_ambiguous = (all.iter()).any(|(other, run)| run.plan.name() == name && *other != file);
-        let place = prefixed(" in ", is_ambiguous.then(|| file.display()));
-        Self {
-            name: format!("{name}{place}{}", prefixed(" #", repetition)),
-            file,
-            loaded,
-            retried: Vec::new(),
-            starved_dir: None,
-        }
+    /// Returns the run's number in the journal, and selects it there if it has none yet.
+    pub(super) fn number_in(&mut self, journal: &SharedJournal) -> usize {
+        *self
+            .number
+            .get_or_insert_with(|| lock(journal).select(self.selected.clone()))
     }
 
     /// Whether the run has already had an attempt.
     pub(super) const fn is_repeated(&self) -> bool {
-        !self.retried.is_empty() || self.starved_dir.is_some()
+        !self.retried.is_empty()
+    }
+
+    /// Records the start of an attempt in the run directory with the name `dir`.
+    pub(super) async fn record_start(&mut self, journal: &SharedJournal, dir: &str) {
+        let checksums = checksums::read(&self.loaded).await;
+        let number = self.number_in(journal);
+        let mut journal = lock(journal);
+        for failed in &self.failed_checksums {
+            for change in checksums::describe_changes(failed, &checksums) {
+                journal.add_note(&change);
+            }
+        }
+        journal.start(number, dir, checksums);
     }
 }
 
 /// Makes one attempt at a run, and shows its progress in the terminal and, with `--serve`, as a live report. A run
-/// of a suite has a `slot`.
+/// of a suite has a `slot`; a single run stores the `journal` in its own directory.
 pub(super) async fn run_once(
     queued: QueuedRun,
     options: RunOptions,
     args: RunArgs,
     slot: Option<&Slot>,
+    journal: &SharedJournal,
     ui: Ui,
 ) -> Result<RunResult> {
     let QueuedRun {
-        name,
-        file,
-        loaded,
+        selected,
+        mut loaded,
         retried,
         ..
     } = queued;
+    let name = selected.label();
+    let file = PathBuf::from(selected.identity.file);
+    loaded.text = with_origin(&with_seed(&loaded.text, loaded.plan.seed()), &file);
     let mut shown_plan = secrets::mask_plan(&loaded.plan);
     for network in shown_plan.networks_mut() {
         network.kubernetes.namespace = options.cluster.shared_namespace(&network.kubernetes).map(str::to_owned);
@@ -91,7 +105,10 @@ pub(super) async fn run_once(
     let keeps_data = options.keep != trialnet_engine::Keep::Never;
     let mut note_event = at_first_event(&loaded.plan, |run_dir| {
         if !is_in_suite {
-            link_latest(run_dir);
+            publish_dir(run_dir);
+            if let Err(error) = lock(journal).store_in(run_dir) {
+                tracing::warn!("`--failed` will not know this run: {error}");
+            }
         }
         let serve = |port| tasks::spawn(watch::serve_live_report(run_dir.to_owned(), port, ui.clone()));
         server = args.serve.map(serve);
@@ -148,7 +165,11 @@ pub(super) async fn run_once(
         file,
         plan: terminal.final_plan(&report),
         retried,
-        last: Attempt { dir, report },
+        last: Attempt {
+            dir,
+            report,
+            was_starved: false,
+        },
     })
 }
 

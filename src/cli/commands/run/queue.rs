@@ -2,31 +2,34 @@
 
 use std::num::NonZeroUsize;
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use trialnet_model::sync::lock;
 use trialnet_report::exit;
 use trialnet_report::run_dir::RunDirAllocator;
-use trialnet_report::suite::{NotRun, RunResult, Suite};
+use trialnet_report::suite::RunResult;
 use trialnet_report::ui::Ui;
 use trialnet_run::RunOptions;
 use trialnet_run::scheduler::{Demand, Scheduler, Slot};
 use trialnet_scenario::Diagnostics;
 
-use super::attempt::{QueuedRun, run_once};
+use super::attempt::{QueuedRun, SharedJournal, run_once};
 use super::{Hold, RunArgs, publish_result};
-use crate::commands::scenarios::{FileRun, print_diagnostics};
+use crate::commands::scenarios::print_diagnostics;
 use crate::error::{CommandError, Result};
 
 /// The runs of a suite that have no result yet.
 struct Queue<'a> {
     args: &'a RunArgs,
-    runs: &'a [FileRun],
+    runs: &'a [QueuedRun],
     options: &'a RunOptions,
-    suite: &'a mut Suite,
+    journal: &'a SharedJournal,
     ui: &'a Ui,
     scheduler: Scheduler,
     run_dirs: RunDirAllocator,
@@ -41,6 +44,10 @@ struct Queue<'a> {
     is_queued_ahead: bool,
     /// The number of the last repetition.
     last_repetition: usize,
+    /// The number of runs that have ended or were left out.
+    concluded: usize,
+    /// The time before which the reports are not written again.
+    next_reports: Instant,
     worst: u8,
 }
 
@@ -52,21 +59,29 @@ struct Ended {
 }
 
 /// Runs `runs` with their repetitions and retries, and prints a line for each. Returns the worst exit code.
-pub(super) async fn run_all(args: &RunArgs, runs: &[FileRun], options: &RunOptions, suite: &mut Suite, ui: &Ui) -> u8 {
+pub(super) async fn run_all(
+    args: &RunArgs,
+    runs: &[QueuedRun],
+    options: &RunOptions,
+    journal: &SharedJournal,
+    ui: &Ui,
+) -> u8 {
     let mut queue = Queue {
         args,
         runs,
         options,
         ui,
         scheduler: Scheduler::new(args.jobs.max(), options.cluster.clone()),
-        run_dirs: RunDirAllocator::new(&suite.dir),
-        suite,
+        run_dirs: RunDirAllocator::new(lock(journal).dir()),
+        journal,
         waiting: FuturesUnordered::new(),
         running: JoinSet::new(),
         closed: options.cancel.stop.child_token(),
         repetition: 1,
         is_queued_ahead: false,
         last_repetition: args.repetitions(),
+        concluded: 0,
+        next_reports: Instant::now(),
         worst: exit::PASSED,
     };
     queue.add_repetition(runs.to_vec());
@@ -112,28 +127,25 @@ impl Queue<'_> {
         }
         self.repetition += 1;
         self.is_queued_ahead = true;
-        match self.runs.iter().map(|run| reload(run, self.args)).collect() {
+        match self.runs.iter().map(|run| reload(run, self.repetition)).collect() {
             Ok(runs) => self.add_repetition(runs),
             Err(diagnostics) => {
                 print_diagnostics(&diagnostics, self.ui);
-                self.suite.not_run.push(NotRun {
-                    name: format!("repetition {}", self.repetition),
-                    error: Some(diagnostics.summary()),
-                });
+                let name = format!("repetition {}", self.repetition);
+                lock(self.journal).add_missing(name, &diagnostics.summary());
                 self.last_repetition = self.repetition;
                 self.count_exit_code(exit::SCENARIO_INVALID);
             }
         }
     }
 
-    fn add_repetition(&mut self, mut runs: Vec<FileRun>) {
+    fn add_repetition(&mut self, mut runs: Vec<QueuedRun>) {
         // One run at a time gains nothing from another order.
         if self.args.jobs.max() != Some(NonZeroUsize::MIN) {
-            runs.sort_by_cached_key(|(_, run)| Demand::of(&run.plan).start_order());
+            runs.sort_by_cached_key(|run| Demand::of(&run.loaded.plan).start_order());
         }
-        let number = (self.args.repetitions() > 1).then_some(self.repetition);
         for run in runs {
-            self.add(QueuedRun::new(run, self.runs, number));
+            self.add(run);
         }
     }
 
@@ -142,7 +154,7 @@ impl Queue<'_> {
         if let Some(port) = self.args.serve.filter(|port| *port != 0) {
             demand.claim_port(port);
         }
-        if queued.starved_dir.is_some() {
+        if queued.retried.last().is_some_and(|attempt| attempt.was_starved) {
             demand.require_host_alone();
         }
         let closed = if queued.is_repeated() {
@@ -161,20 +173,20 @@ impl Queue<'_> {
         }));
     }
 
-    fn start(&mut self, queued: QueuedRun, slot: Slot) {
+    fn start(&mut self, mut queued: QueuedRun, slot: Slot) {
         self.is_queued_ahead &= queued.is_repeated();
-        let run_dir = match &queued.starved_dir {
-            Some(dir) if fs_err::remove_dir_all(dir).is_ok() => dir.clone(),
-            _ => self.run_dirs.allocate(queued.loaded.plan.name()),
-        };
+        let run_dir = self.run_dirs.allocate(queued.loaded.plan.name());
+        let dir_name = run_dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let options = RunOptions {
             run_dir: Some(run_dir),
             ..self.options.clone()
         };
         let args = self.args.clone();
         let ui = self.ui.clone();
+        let journal = Arc::clone(self.journal);
         self.running.spawn(async move {
-            let attempt = Box::pin(run_once(queued.clone(), options, args, Some(&slot), ui));
+            queued.record_start(&journal, &dir_name).await;
+            let attempt = Box::pin(run_once(queued.clone(), options, args, Some(&slot), &journal, ui));
             let result = match AssertUnwindSafe(attempt).catch_unwind().await {
                 Ok(result) => result,
                 Err(_) => Err(CommandError::new(exit::INTERNAL_ERROR, "the run has panicked")),
@@ -184,55 +196,66 @@ impl Queue<'_> {
     }
 
     /// Records that the suite has ended before the turn of a run.
-    fn leave_out(&mut self, queued: QueuedRun) {
+    fn leave_out(&mut self, mut queued: QueuedRun) {
         if self.is_interrupted() {
             self.count_exit_code(exit::INTERRUPTED);
         }
         if self.is_queued_ahead && !queued.is_repeated() {
             return;
         }
-        self.suite.not_run.push(NotRun {
-            name: queued.name,
-            error: None,
-        });
+        // A run that is selected, but has no attempt, counts as not run.
+        queued.number_in(self.journal);
+        self.concluded += 1;
     }
 
-    /// Queues another attempt, or prints and stores the result.
+    /// Stores the result of an attempt, and prints it or queues another attempt.
     fn conclude(&mut self, ended: Ended) {
         let Ended {
             mut queued,
             slot,
             result,
         } = ended;
-        let result = match result {
+        let number = queued.number_in(self.journal);
+        let mut result = match result {
             Ok(result) => result,
             Err(error) => {
-                self.suite.not_run.push(NotRun {
-                    name: queued.name,
-                    error: Some(error.to_string()),
-                });
+                lock(self.journal).abandon(number, &error.to_string());
+                self.concluded += 1;
                 return self.count_exit_code(error.print(self.ui));
             }
         };
         let exit_code = exit::for_outcome(&result.plan, &result.last.report);
-        let position = format_position(self.suite, self.count_runs());
+        let position = format_position(self.concluded + 1, self.count_runs());
         // A held network still uses its run directory.
         let may_repeat = !self.is_interrupted() && self.args.hold == Hold::Never;
-        if may_repeat && slot.was_starved(&result.plan, &result.last.report) {
+        result.last.was_starved = may_repeat && slot.was_starved(&result.plan, &result.last.report);
+        lock(self.journal).conclude(number, &result.last.dir_name(), &result);
+        if result.last.was_starved {
             self.ui.out(&result.format_starved_line(&position, self.ui.width()));
-            queued.starved_dir = Some(result.last.dir);
-            return self.add(queued);
-        }
-        if may_repeat && exit::is_retryable(exit_code) && result.retried.len() < self.args.retries {
+        } else if may_repeat && exit::is_retryable(exit_code) && result.count_retries() < self.args.retries {
             self.ui.out(&result.format_retry_line(&position, self.ui.width()));
-            queued.starved_dir = None;
-            queued.retried.push(result.last);
-            return self.add(queued);
+        } else {
+            self.concluded += 1;
+            self.update_reports(exit_code);
+            self.ui.out(&result.format_line(&position, self.ui.width()));
+            publish_result(self.args, &result, self.ui);
+            return self.count_exit_code(exit_code);
         }
-        self.ui.out(&result.format_line(&position, self.ui.width()));
-        publish_result(self.args, &result, self.ui);
-        self.suite.results.push(result);
-        self.count_exit_code(exit_code);
+        queued.retried.push(result.last);
+        self.add(queued);
+    }
+
+    /// Writes the reports so far after a result, so that a job that is killed leaves them. Writing takes longer with
+    /// each result, so it gets at most a twentieth of the time, but the first failure is always written.
+    fn update_reports(&mut self, exit_code: u8) {
+        let began = Instant::now();
+        if began < self.next_reports && exit::worst([self.worst, exit_code]) == self.worst {
+            return;
+        }
+        let suite = lock(self.journal).fold();
+        // The end of the suite writes them again, and reports an error.
+        drop(suite.write_reports());
+        self.next_reports = began + 20 * began.elapsed();
     }
 
     /// Returns the number of runs with all repetitions; `None` if they repeat until one fails.
@@ -244,9 +267,8 @@ impl Queue<'_> {
     }
 }
 
-/// Formats the counter of the next result, such as ` 3/12`. `total` is `None` if the runs repeat until one fails.
-fn format_position(suite: &Suite, total: Option<usize>) -> String {
-    let number = suite.results.len() + suite.not_run.len() + 1;
+/// Formats the counter of a result, such as ` 3/12`. `total` is `None` if the runs repeat until one fails.
+fn format_position(number: usize, total: Option<usize>) -> String {
     match total.map(|total| total.to_string()) {
         Some(total) => format!("{number:>width$}/{total}", width = total.len()),
         None => number.to_string(),
@@ -254,11 +276,17 @@ fn format_position(suite: &Suite, total: Option<usize>) -> String {
 }
 
 /// Parses a run's scenario text again for the next repetition, which gets a new seed unless one is set.
-fn reload((file, loaded): &FileRun, args: &RunArgs) -> std::result::Result<FileRun, Diagnostics> {
-    let options = trialnet_run::validation_options(args.backend.into(), args.seed);
-    let runs = trialnet_scenario::load_all_text(&file.display().to_string(), &loaded.text, &options)?;
-    let same = runs.into_iter().find(|run| run.plan.name() == loaded.plan.name());
-    let mut reloaded = same.unwrap_or_else(|| loaded.clone());
-    reloaded.keep_lines_of(loaded);
-    Ok((file.clone(), reloaded))
+fn reload(first: &QueuedRun, repetition: usize) -> std::result::Result<QueuedRun, Diagnostics> {
+    let loaded = &first.loaded;
+    let options = trialnet_run::validation_options(loaded.plan.backend(), first.fixed_seed);
+    let runs = trialnet_scenario::load_all_text(&first.selected.identity.file, &loaded.text, &options)?;
+    let mut next = first.clone();
+    if let Some(same) = runs.into_iter().find(|run| run.plan.name() == loaded.plan.name()) {
+        next.loaded = same;
+        next.loaded.keep_lines_of(loaded);
+    }
+    next.number = None;
+    next.selected.repetition = Some(repetition);
+    next.selected.identity.seed = Some(next.loaded.plan.seed());
+    Ok(next)
 }

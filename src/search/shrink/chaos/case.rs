@@ -114,6 +114,7 @@ impl FailedRun {
             text: self.text.clone(),
             warnings: Diagnostics::default(),
             chains: self.options.chains,
+            included_files: Vec::new(),
         })
     }
 }

@@ -1,0 +1,1 @@
+//! Every flag of every command has an effect, or is refused.
