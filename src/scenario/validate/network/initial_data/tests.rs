@@ -75,8 +75,8 @@ accounts.alice = { mnemonic = "test test test test test test test test test test
 chain.block_time = "1s"
 chain.vars = { epoch = "10", level = "info" }
 chain.genesis = "genesis.txt"
-chain.files."genesis.txt" = "{{ epoch }} {{ block_time_ms }} {% for a in accounts %}{{ a.address }}{% endfor %}"
-chain.components.node = { binary = "sh", args = "{{ level }}", ports.rpc = 80 }
+chain.files."genesis.txt" = "{{ node.vars.epoch }} {{ block_time_ms }} {{ accounts[0].address }}"
+chain.components.node = { binary = "sh", args = "{{ node.vars.level }}", ports.rpc = 80 }
 chain.queries.height = "/"
 "#;
 
