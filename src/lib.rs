@@ -162,8 +162,8 @@ pub mod chain {
     pub use trialnet_model::{KeySecret, KeySeed, Load, Ms, Network, Node, Role, Version};
     pub use trialnet_rpc::{
         AppState, BatchFuture, BlockTxs, CometClient, Committed, Connection, EthClient, Leader, MAX_HEADERS,
-        Misbehavior, NodeClient, Participants, Peers, Rpc, RpcError, RpcFuture, Status, TxDetails, Validator,
-        ValidatorSet,
+        Misbehavior, NodeClient, Participants, Peers, RefusalKind, Rpc, RpcError, RpcFuture, Status, TxDetails,
+        Validator, ValidatorSet,
     };
     pub use trialnet_template::PLACEHOLDER;
 }

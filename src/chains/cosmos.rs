@@ -91,8 +91,7 @@ const SNAPSHOT_INTERVAL: i64 = 5;
 /// The SDK's errors about the parts of a transaction that trialnet chooses.
 const MALFORMED: [&str; 9] = [
     "insufficient fee",
-    // The sender cannot pay the fee. A transfer that exceeds the balance has this text only once.
-    "insufficient funds: insufficient funds",
+    fee::CANNOT_PAY,
     "account sequence mismatch",
     "out of gas",
     "exceeds block max gas",
@@ -427,6 +426,9 @@ impl Transactions for CosmosSdk {
     }
 
     fn advise_on(&self, log: &str) -> Option<&'static str> {
+        if log.contains(fee::CANNOT_PAY) && fee::rejects_fee_or_signature(log) {
+            return Some("the sender cannot pay the fee; give it a higher balance");
+        }
         if !log.contains("insufficient fee") {
             return None;
         }
@@ -436,6 +438,11 @@ impl Transactions for CosmosSdk {
     fn is_malformed(&self, log: &str) -> bool {
         // From its start until its first block, a node verifies every signature against the account number 0.
         MALFORMED.iter().any(|text| log.contains(text)) && !log.contains("account number (0)")
+    }
+
+    fn rejects_fee_or_signature(&self, plan: &Plan, log: &str) -> bool {
+        fee::rejects_fee_or_signature(log)
+            || !log.contains(fee::MESSAGE_FAILED) && crate::ethereum::Signer.rejects_fee_or_signature(plan, log)
     }
 }
 
@@ -1068,10 +1075,7 @@ mod tests {
 
     #[test]
     fn parses_expected_sequence_from_error() {
-        let refused = |message: &str| RpcError::Refused {
-            code: 32,
-            message: message.to_owned(),
-        };
+        let refused = |message: &str| RpcError::refused(32, message.to_owned());
         let message = "account sequence mismatch, expected 5, got 4: incorrect account sequence";
         assert_eq!(expected_sequence(&refused(message)), Some(5));
         assert_eq!(expected_sequence(&refused("out of gas")), None);

@@ -128,6 +128,10 @@ impl Transactions for Declarative {
     fn send_load<'a>(&'a self, plan: &'a Plan, load: &'a Load, rpc: &'a Rpc, numbers: &'a [u64]) -> BatchFuture<'a> {
         Self::transactions(plan).send_load(plan, load, rpc, numbers)
     }
+
+    fn rejects_fee_or_signature(&self, plan: &Plan, log: &str) -> bool {
+        Self::transactions(plan).rejects_fee_or_signature(plan, log)
+    }
 }
 
 impl Configuration for Declarative {

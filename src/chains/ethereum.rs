@@ -13,13 +13,26 @@ use trialnet_chain::tx::{funded_name, sender, senders};
 use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances};
 use trialnet_chain::{Accounts, Contracts, Transactions, TxRequest};
 use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::record::RpcFailure;
 use trialnet_model::{Call, Load, Plan};
 use trialnet_rpc::{BatchFuture, EthClient, Rpc, RpcError, RpcFuture};
 
-use self::tx::Transaction;
+use self::tx::{Offer, Transaction};
 
 /// The balance of each sender in the genesis, in wei: a million ether.
 pub(crate) const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
+
+/// Parts of the errors with which an execution client rejects a transaction's fee, gas limit or nonce. It has the same
+/// words for a sender that cannot pay the fee as for an overdraft, so [`Endpoint::sign_request`] rules that out.
+const REJECTED_FEE_OR_NONCE: [&str; 7] = [
+    "underpriced",
+    "less than block base fee",
+    "exceeds the configured cap",
+    "exceeds block gas limit",
+    "intrinsic gas too low",
+    "nonce too low",
+    "nonce too high",
+];
 
 /// The transactions, contracts and accounts of any Ethereum network whose genesis uses `genesis_alloc` and
 /// `network_id`.
@@ -27,6 +40,11 @@ pub(crate) const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
 pub(crate) struct Signer;
 
 impl Transactions for Signer {
+    fn rejects_fee_or_signature(&self, _plan: &Plan, log: &str) -> bool {
+        // A contract may revert with any text.
+        !log.contains("execution reverted") && REJECTED_FEE_OR_NONCE.iter().any(|text| log.contains(text))
+    }
+
     /// Builds a transfer with `text` as its data. Its sender and recipient are accounts reserved for the step `id`.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
         let to = Some(receiver(plan, id).account());
@@ -123,7 +141,23 @@ impl Endpoint {
         let nonce = self.client.nonce(&key.address()).await?;
         let data = hex::decode(data).unwrap_or_default();
         let tx = self.transaction(plan, nonce, recipient, &data);
-        Ok(tx.sign_at_market(&key, estimate, price, value))
+        let account = json!([call["from"], "latest"]);
+        let balance = match self.client.quantity("eth_getBalance", account).await {
+            Ok(balance) => balance,
+            // A balance may exceed 128 bits.
+            Err(RpcError::Failed {
+                cause: RpcFailure::InvalidResponse,
+                ..
+            }) => u128::MAX,
+            Err(error) => return Err(error),
+        };
+        let offer = Offer::at_market(estimate, price, balance.checked_sub(value)).map_err(|fee| {
+            RpcError::invalid_response(format!(
+                "0x{} has {balance} wei, too little for a fee of {fee} wei beside the amount; give it a higher balance",
+                key.address()
+            ))
+        })?;
+        Ok(tx.sign_with_offer(&key, offer.gas, offer.price, value))
     }
 
     fn transaction<'a>(&self, plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]) -> Transaction<'a> {

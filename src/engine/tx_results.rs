@@ -52,6 +52,17 @@ pub(crate) fn is_malformed(network: &Network, log: &str) -> bool {
     (network.chain.capabilities().transactions).is_some_and(|transactions| transactions.is_malformed(log))
 }
 
+/// Returns whether a node has rejected a transaction for a part that trialnet has chosen, and not for its content.
+pub(crate) fn rejects_fee_or_signature(network: &Network, log: &str) -> bool {
+    let transactions = network.chain.capabilities().transactions;
+    transactions.is_some_and(|transactions| transactions.rejects_fee_or_signature(&network.plan, log))
+}
+
+/// Returns whether `log`, a node's reason for the failure of a transaction, meets a step's text `fails`.
+pub(crate) fn meets_fails(network: &Network, log: &str, fails: &str) -> bool {
+    log.contains(fails) && !rejects_fee_or_signature(network, log)
+}
+
 /// Returns `log` after the chain's advice on it, if any. A summary may cut a long log short.
 pub(crate) fn with_advice(network: &Network, log: &str) -> String {
     let advice = network

@@ -1,6 +1,7 @@
 //! Polls the headers and application states of one node.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -12,6 +13,7 @@ use trialnet_rpc::{MAX_HEADERS, Rpc, RpcError};
 use crate::hash_history::HashHistory;
 use crate::head::HeadBranch;
 use crate::history::{find_next_served, read_double_signs};
+use crate::latest_header::LatestHeader;
 use crate::{Closed, Config, NodeView, QueryRecorder};
 
 /// The polling interval for application states.
@@ -54,6 +56,8 @@ pub(crate) struct Details {
     /// The highest block whose evidence has been recorded.
     evidence_read: u64,
     hashes: HashHistory,
+    /// See [`LatestHeader::has_read`].
+    has_read: Arc<AtomicBool>,
     branch: HeadBranch,
     /// The next older heights (first, last) whose headers will be fetched again to detect changed blocks, if any.
     older: Option<(u64, u64)>,
@@ -83,6 +87,7 @@ impl Details {
             next: 1,
             evidence_read: 0,
             hashes: HashHistory::default(),
+            has_read: Arc::default(),
             branch: HeadBranch::default(),
             older: None,
             last_reread: Instant::now(),
@@ -90,6 +95,16 @@ impl Details {
             refusals: 0,
             latest_state_height: None,
             latest_state_due: Instant::now(),
+        }
+    }
+
+    /// Returns the task that reads the node's latest header while this one is behind.
+    pub(crate) fn latest_header(&self) -> LatestHeader {
+        LatestHeader {
+            recorder: self.recorder.clone(),
+            rpc: self.rpc.clone(),
+            depth: self.config.depth,
+            has_read: Arc::clone(&self.has_read),
         }
     }
 
@@ -286,6 +301,7 @@ impl Details {
         }
         headers.retain(|header| self.hashes.is_new(header.height, &header.hash));
         if !headers.is_empty() {
+            self.has_read.store(true, Ordering::Relaxed);
             let node = self.recorder.node.clone();
             self.recorder
                 .output

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use tokio::time::Instant;
 use trialnet_model::NodeName;
 use trialnet_model::record::{AuditRequest, Header, PrunedAnswer, Query, Record};
-use trialnet_rpc::{BatchSize, BlockTxs, MAX_HEADERS, Rpc, RpcError};
+use trialnet_rpc::{BatchSize, BlockTxs, MAX_HEADERS, RefusalKind, Rpc, RpcError};
 
 use crate::clock::Clock;
 
@@ -27,7 +27,7 @@ const PRUNING_SAMPLES: u64 = 16;
 pub async fn serves(rpc: &Rpc, query: Query, height: u64) -> Option<bool> {
     match request(rpc, query, height).await {
         Ok(is_served) => Some(is_served),
-        Err(error) if error.is_absence() => Some(false),
+        Err(error) if error.lacks_data() => Some(false),
         Err(_) => None,
     }
 }
@@ -45,11 +45,14 @@ async fn read_pruned_answer(rpc: &Rpc, query: Query, boundary: u64) -> PrunedAns
     if rpc.status().await.is_ok_and(|status| status.earliest >= boundary) {
         return PrunedAnswer::Declared;
     }
-    match request(rpc, query, boundary - 1).await {
-        Err(error) if error.to_string().to_lowercase().contains("prun") => PrunedAnswer::Declared,
-        // The clients give the code 0 to a response without the block.
-        Ok(_) | Err(RpcError::Refused { code: 0 | 400..500, .. }) => PrunedAnswer::NotFound,
-        Err(error) => PrunedAnswer::Error(error.to_string()),
+    let Err(error) = request(rpc, query, boundary - 1).await else {
+        return PrunedAnswer::NotFound;
+    };
+    match error.kind() {
+        Some(RefusalKind::Pruned) => PrunedAnswer::Declared,
+        // Some servers call a height invalid if they no longer have it.
+        Some(RefusalKind::Absent | RefusalKind::InvalidRequest) => PrunedAnswer::NotFound,
+        _ => PrunedAnswer::Error(error.to_string()),
     }
 }
 
@@ -115,7 +118,7 @@ async fn find_header(rpc: &Rpc, heights: impl Iterator<Item = u64>) -> Option<He
     for height in heights.take(MAX_ABSENT) {
         match rpc.headers(height, height).await.map(|mut headers| headers.pop()) {
             Ok(Some(header)) => return Some(header),
-            Err(error) if !error.is_absence() => return None,
+            Err(error) if !error.lacks_data() => return None,
             _ => {}
         }
     }
@@ -136,7 +139,7 @@ async fn is_skipped(rpc: &Rpc, height: u64) -> Option<bool> {
 /// See [`RpcError`].
 pub async fn read_block_txs(rpc: &Rpc, height: u64) -> Result<BlockTxs, RpcError> {
     match rpc.block_txs(height).await {
-        Err(error) if error.is_absence() && is_skipped(rpc, height).await == Some(true) => Ok(BlockTxs::default()),
+        Err(error) if error.lacks_data() && is_skipped(rpc, height).await == Some(true) => Ok(BlockTxs::default()),
         response => response,
     }
 }
@@ -207,7 +210,7 @@ impl Auditor<'_> {
                     batch = BatchSize::up_to(MAX_HEADERS as usize);
                     continue;
                 }
-                Err(error) if error.is_absence() => {
+                Err(error) if error.lacks_data() => {
                     absences += 1;
                     // Pruning removes only the oldest heights, so one search for its boundary is enough.
                     if std::mem::take(&mut may_be_pruned)

@@ -13,6 +13,7 @@ mod frequent_error;
 mod hash_history;
 mod head;
 pub mod history;
+mod latest_header;
 pub mod logs;
 mod membership;
 pub mod pod;
@@ -220,6 +221,7 @@ async fn observe_all(mut config: Config, output: Output) {
         let membership = membership::Membership::new(recorder.clone(), rpc.clone(), config.clone());
         tasks.spawn(membership.run(receiver.clone(), pause, offset));
         let details = details::Details::new(recorder, rpc.clone(), config.clone(), count);
+        tasks.spawn(details.latest_header().run(receiver.clone(), pause));
         tasks.spawn(details.run(receiver, pause, offset));
         let poller = Poller {
             node: target.node,

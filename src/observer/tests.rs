@@ -336,6 +336,29 @@ async fn pruned_node_is_read_from_its_earliest_height() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_headers_are_read_while_an_older_request_takes_long() {
+    step_clock();
+    let node = Node(Arc::new(Mutex::new(Fake::at(3))));
+    let router = Router::new().route("/block_results", axum::routing::get(std::future::pending::<()>));
+    let router = router.fallback(handle).with_state(node.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
+    let target = Target {
+        node: "n0".to_owned(),
+        endpoint: address.into(),
+        client: query::BuiltinClient::Cometbft.into(),
+    };
+    let mut net = Net::observe_targets(vec![node], vec![address], vec![target], Ms(20));
+    for height in 4..=16 {
+        net.wait_for_polls(0, 25).await;
+        net.nodes[0].change(|fake| fake.height = height);
+    }
+    let read = heights(&net.recorded, "n0");
+    assert!(read.iter().any(|height| *height > 11), "{read:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_is_syncing_while_its_answer_is_late() {
     step_clock();
     let node = Node(Arc::new(Mutex::new(Fake::at(3))));

@@ -388,7 +388,7 @@ impl NodeClient for CometClient {
                     confirmations: 0,
                     log: truncate(tx_result.log),
                 })),
-                Err(RpcError::Refused { message, .. }) if message.contains("not found") => Ok(None),
+                Err(error) if error.is_not_found() => Ok(None),
                 Err(error) => Err(error),
             }
         })
@@ -701,7 +701,11 @@ impl Broadcast {
     fn into_hash(self) -> Result<String, RpcError> {
         match self.code.0 {
             0 => normalize_hex(self.hash),
-            code if self.log.is_empty() => Err(RpcError::refused(code, "no reason given".into())),
+            code if self.log.is_empty() => Err(RpcError::described(
+                code.cast_signed(),
+                "no reason given".into(),
+                self.log,
+            )),
             code => Err(RpcError::refused(code, self.log)),
         }
     }

@@ -61,6 +61,7 @@ impl Client {
             call_path: String::new(),
             pool: Arc::default(),
             is_pooled: true,
+            verifies_paths: false,
             tls: None,
             timeout: timeout.duration(),
             port_forward: endpoint.port_forward,
@@ -137,6 +138,8 @@ pub struct Connection {
     pub(crate) pool: Arc<Mutex<Pool>>,
     /// Whether HTTP/1 connections are kept open for reuse.
     is_pooled: bool,
+    /// See [`Self::verifying_paths`].
+    pub(crate) verifies_paths: bool,
     /// How the node's certificate is verified; `None` for plain text.
     pub(crate) tls: Option<Arc<TlsPeer>>,
     pub(crate) timeout: Duration,
@@ -166,6 +169,16 @@ impl Connection {
             .and_then(|queries| queries.client_path.clone())
             .unwrap_or_default();
         Self { call_path, ..self }
+    }
+
+    /// Returns a copy of this transport for which the status 404 is [unsupported](crate::RefusalKind::Unsupported) if
+    /// the server has no such path. Finding that out may take a second request.
+    #[must_use]
+    pub fn verifying_paths(&self) -> Self {
+        Self {
+            verifies_paths: true,
+            ..self.clone()
+        }
     }
 
     /// Sends a GET request for a path and parses the response as JSON.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use trialnet_model::record::RpcFailure;
 
-use crate::json;
+use crate::{RefusalKind, json};
 
 /// The JSON-RPC 2.0 error code for a method that the server does not have.
 pub const METHOD_NOT_FOUND: i64 = -32601;
@@ -28,13 +28,20 @@ pub enum RpcError {
     /// The requested data is in the block at this height, which is not final yet.
     #[error("block {0} is not final yet")]
     NotFinal(u64),
-    /// The node responded with an error.
+    /// The node responded with an error. Create it with [`Self::refused`].
     #[error("the node returned an error: {message} (code {code})")]
+    #[non_exhaustive]
     Refused {
+        /// What the error says about the request.
+        kind: RefusalKind,
         /// The node's error code.
         code: i64,
-        /// The node's error message.
+        /// A short description for people. It may name the request, and quotes only the start of a long error.
         message: String,
+        /// The node's whole, decoded error, with its HTTP status if it has one. It has no words of trialnet.
+        answer: String,
+        /// Whether the node has refused only a preceding request, such as one in `with`.
+        is_indirect: bool,
     },
 }
 
@@ -54,12 +61,45 @@ impl RpcError {
         self.to_failure().0 == RpcFailure::InvalidResponse
     }
 
-    /// Returns whether the node has answered without the requested data, as opposed to being unable to answer.
+    /// Returns what the node's error says; `None` if the node has not responded with an error.
     #[must_use]
-    pub fn is_absence(&self) -> bool {
+    pub const fn kind(&self) -> Option<RefusalKind> {
         match self {
-            // 14 is gRPC's UNAVAILABLE. The HTTP statuses are those of a timeout, a rate limit and an unavailable server.
-            Self::Refused { code, .. } => !matches!(*code, METHOD_NOT_FOUND | 14 | 408 | 429 | 502..=504),
+            Self::Refused { kind, .. } => Some(*kind),
+            Self::Failed { .. } | Self::NotFinal(_) => None,
+        }
+    }
+
+    /// Returns the node's whole, decoded error if the node has refused this very request. `None` if it has refused a
+    /// preceding request, has no such method or path, or has not responded with an error.
+    #[must_use]
+    pub fn own_answer(&self) -> Option<&str> {
+        match self {
+            Self::Refused {
+                kind,
+                answer,
+                is_indirect: false,
+                ..
+            } if *kind != RefusalKind::Unsupported => Some(answer),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the node says that it does not have the requested item.
+    pub(crate) const fn is_not_found(&self) -> bool {
+        match self {
+            // A server error says nothing about the item, even if it mentions pruned data.
+            Self::Refused { code: 500..600, .. } => false,
+            _ => matches!(self.kind(), Some(RefusalKind::Absent | RefusalKind::Pruned)),
+        }
+    }
+
+    /// Returns whether the node has answered without the requested data, for whatever reason, as opposed to being
+    /// unable to answer.
+    #[must_use]
+    pub fn lacks_data(&self) -> bool {
+        match self {
+            Self::Refused { kind, .. } => !matches!(kind, RefusalKind::Unavailable | RefusalKind::Unsupported),
             // Some nodes describe an error in a successful response.
             Self::Failed { cause, detail } => *cause == RpcFailure::InvalidResponse && !detail.starts_with(TOO_LARGE),
             Self::NotFinal(_) => false,
@@ -69,10 +109,8 @@ impl RpcError {
     /// Returns the error that says that the chain's RPC protocol does not support `request`.
     #[must_use]
     pub fn unsupported(request: &str) -> Self {
-        Self::refused(
-            METHOD_NOT_FOUND,
-            format!("this chain's RPC does not support the `{request}` request"),
-        )
+        let message = format!("this chain's RPC does not support the `{request}` request");
+        Self::refusal(RefusalKind::Unsupported, METHOD_NOT_FOUND, message, String::new())
     }
 
     /// Returns the error for a response body that exceeds `limit` bytes, such as [`MAX_BODY`].
@@ -100,16 +138,46 @@ impl RpcError {
         Self::invalid_response(format!("`{}` is not {expected}", json::truncate(value.to_string())))
     }
 
-    /// Returns the error with which a node has responded. A long message is truncated.
-    pub fn refused(code: impl TryInto<i64>, message: String) -> Self {
+    /// Returns the error with which a node has responded. `code` is an HTTP status, a JSON-RPC code or a code of the
+    /// application, and `answer` has only the node's own words.
+    pub fn refused(code: impl TryInto<i64>, answer: String) -> Self {
+        Self::described(code.try_into().unwrap_or(i64::MAX), answer.clone(), answer)
+    }
+
+    /// Like [`Self::refused`], with another `message` for people than the start of `answer`.
+    pub(crate) fn described(code: i64, message: String, answer: String) -> Self {
+        Self::refusal(RefusalKind::of(code, &answer), code, message, answer)
+    }
+
+    pub(crate) fn refusal(kind: RefusalKind, code: i64, message: String, answer: String) -> Self {
         Self::Refused {
-            code: code.try_into().unwrap_or(i64::MAX),
+            kind,
+            code,
             message: json::truncate(message),
+            answer,
+            is_indirect: false,
         }
+    }
+
+    /// Marks this as the error of a request that precedes the caller's own. `request` names it, such as "`with.tip`".
+    pub(crate) fn of_preceding(mut self, request: &str) -> Self {
+        if let Self::Refused {
+            message, is_indirect, ..
+        } = &mut self
+        {
+            *message = format!("{request}: {message}");
+            *is_indirect = true;
+        }
+        self
+    }
+
+    /// Returns the error for a response without the requested item. `message` is in trialnet's words.
+    pub(crate) fn absent(message: String) -> Self {
+        Self::refusal(RefusalKind::Absent, 0, message, String::new())
     }
 
     /// Returns the error for a block that the node does not have.
     pub fn no_block(height: u64) -> Self {
-        Self::refused(0, format!("the node has no block {height}"))
+        Self::absent(format!("the node has no block {height}"))
     }
 }

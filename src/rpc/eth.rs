@@ -12,8 +12,8 @@ use trialnet_model::series::BuiltinSeries;
 
 use crate::json::{MAX_NUMBER, check_height, normalize_hex, parse_responses, parse_result, quote, request, truncate};
 use crate::{
-    BatchFuture, BlockTxs, Committed, Connection, Leader, MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Participants,
-    Peers, Protocol, RpcError, RpcFuture, Status, TxDetails, Validator, ValidatorSet,
+    BatchFuture, BlockTxs, Committed, Connection, Leader, MAX_HEADERS, NodeClient, Participants, Peers, Protocol,
+    RefusalKind, RpcError, RpcFuture, Status, TxDetails, Validator, ValidatorSet,
 };
 
 /// The maximum number of calls per batch, which keeps responses small.
@@ -74,9 +74,11 @@ impl EthClient {
             .call::<Value>("eth_call", json!([call, hex(height.saturating_sub(1))]))
             .await
         {
-            Err(RpcError::Refused { message, .. }) => Ok(message),
-            Err(error) => Err(error),
-            Ok(_) => Ok("execution reverted".to_owned()),
+            Err(error) if error.kind().is_none() => Err(error),
+            result => {
+                let answer = result.as_ref().err().and_then(RpcError::own_answer);
+                Ok(answer.unwrap_or("execution reverted").to_owned())
+            }
         }
     }
 
@@ -121,7 +123,7 @@ impl EthClient {
     pub async fn paid_fee(&self, hash: &str) -> Result<u128, RpcError> {
         let (method, params) = get_receipt(hash);
         let receipt: Option<PaidGas> = self.call(method, params).await?;
-        let gas = receipt.ok_or_else(|| RpcError::refused(0, format!("the node has no receipt for 0x{hash}")))?;
+        let gas = receipt.ok_or_else(|| RpcError::absent(format!("the node has no receipt for 0x{hash}")))?;
         gas.gas_used
             .0
             .checked_mul(gas.effective_gas_price.0)
@@ -334,9 +336,7 @@ impl NodeClient for EthClient {
                 .connection
                 .build_call(&request(0, "eth_getBlockReceipts", &params))?;
             let receipts: Vec<Receipt> = match self.connection.stream_result(call).await {
-                Err(RpcError::Refused {
-                    code: METHOD_NOT_FOUND, ..
-                }) => self.read_each_receipt(block).await?,
+                Err(error) if error.kind() == Some(RefusalKind::Unsupported) => self.read_each_receipt(block).await?,
                 result => result?,
             };
             Ok(receipts.iter().map(|receipt| receipt.status.0 == 1).collect())
@@ -372,8 +372,7 @@ impl NodeClient for EthClient {
         Box::pin(async move {
             let (method, params) = get_receipt(hash);
             let effects: Option<Effects> = self.call(method, params).await?;
-            let effects =
-                effects.ok_or_else(|| RpcError::refused(0, format!("the node has no receipt for 0x{hash}")))?;
+            let effects = effects.ok_or_else(|| RpcError::absent(format!("the node has no receipt for 0x{hash}")))?;
             let mut details = TxDetails {
                 gas_used: effects.gas_used.0,
                 events: effects.logs.unwrap_or_default().into(),

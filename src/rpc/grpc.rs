@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use percent_encoding::percent_decode;
 use prost::Message as _;
 use prost_reflect::prost_types::{FileDescriptorProto, FileDescriptorSet};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
-use reqwest::header::HeaderMap;
+use reqwest::header::{HeaderMap, HeaderValue};
 use serde_json::Value;
 use trialnet_model::definition::query::Request;
 use trialnet_model::sync::lock;
@@ -15,7 +16,7 @@ use trialnet_model::sync::lock;
 use crate::connection::{Received, http_client};
 use crate::json::quote;
 use crate::tls::TlsPeer;
-use crate::{Connection, MAX_BODY, RpcError};
+use crate::{Connection, MAX_BODY, RefusalKind, RpcError};
 
 /// The gRPC status code for a method that the server does not have.
 const UNIMPLEMENTED: i64 = 12;
@@ -218,9 +219,12 @@ impl Call<'_> {
         };
         let mut files = self.look_up(&lookup).await?;
         if files.is_empty() {
-            return Err(RpcError::refused(
+            let message = format!("the server has no `{symbol}`");
+            return Err(RpcError::refusal(
+                RefusalKind::Unsupported,
                 UNIMPLEMENTED,
-                format!("the server has no `{symbol}`"),
+                message,
+                String::new(),
             ));
         }
         // The list grows during the loop, because an imported file has imports of its own.
@@ -260,7 +264,7 @@ impl Call<'_> {
                 Err(RpcError::Refused {
                     code: UNIMPLEMENTED, ..
                 }) => continue,
-                response => response?,
+                response => response.map_err(|error| error.of_preceding("reflection"))?,
             };
             let result = LookupResult::decode(response.as_slice()).map_err(RpcError::invalid_response)?;
             return Ok(result.files.unwrap_or_default().file);
@@ -284,8 +288,10 @@ impl Call<'_> {
         };
         let code = header_text(&headers, "grpc-status").and_then(|code| code.parse::<i64>().ok());
         if let Some(code @ 1..) = code {
-            let message = header_text(&headers, "grpc-message").unwrap_or_default();
-            return Err(RpcError::refused(code, format!("{method}: {message}")));
+            let encoded = headers.get("grpc-message").map_or_default(HeaderValue::as_bytes);
+            let answer = percent_decode(encoded).decode_utf8_lossy().into_owned();
+            let kind = RefusalKind::of_grpc(code, &answer);
+            return Err(RpcError::refusal(kind, code, format!("{method}: {answer}"), answer));
         }
         // A message starts with a compression flag and its length.
         let message = match (code, body.split_first_chunk::<5>()) {
@@ -324,6 +330,9 @@ mod tests {
     use super::*;
     use crate::Client;
 
+    /// The height for which the server responds with an error.
+    const ABSENT_HEIGHT: u8 = 99;
+
     /// Returns a file that defines `test.Chain/Echo` and imports a file that the server lacks.
     fn file() -> FileDescriptorProto {
         let field = FieldDescriptorProto {
@@ -361,6 +370,7 @@ mod tests {
     async fn call(method: &str, body: Value) -> Result<Value, RpcError> {
         let address = serve(|uri: Uri, body: Bytes| async move {
             let (status, message) = match uri.path() {
+                "/test.Chain/Echo" if body.ends_with(&[ABSENT_HEIGHT]) => ("5", Vec::new()),
                 "/test.Chain/Echo" => ("0", body[5..].to_vec()),
                 path if path.contains("v1alpha") => {
                     let symbol = Lookup::decode(&body[5..]).unwrap().symbol;
@@ -370,7 +380,10 @@ mod tests {
                 _ => ("12", Vec::new()),
             };
             let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-            ([("grpc-status", status)], [vec![0], length.to_vec(), message].concat())
+            (
+                [("grpc-status", status), ("grpc-message", "100%25 caf%C3%A9")],
+                [vec![0], length.to_vec(), message].concat(),
+            )
         });
         let connection = Client::default().connect(address.await.into(), HANG_GUARD);
         let operation = Operation::Grpc {
@@ -419,6 +432,12 @@ mod tests {
         tokio::time::timeout(HANG_GUARD.duration(), barrier.wait())
             .await
             .unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_answer_is_the_decoded_message_without_the_method() {
+        let response = call("test.Chain/Echo", json!({ "block_height": ABSENT_HEIGHT })).await;
+        assert_eq!(response.unwrap_err().own_answer(), Some("100% café"));
     }
 
     #[tokio::test]

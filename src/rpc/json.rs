@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::RpcError;
+use crate::refusal::decode_body;
 
 /// The largest number accepted in a node's response: `i64::MAX`. Chains use signed integers, and a `u64` up to this
 /// limit can be incremented without overflow.
@@ -99,18 +100,29 @@ fn parse_error(error: &Value) -> Option<RpcError> {
     if error.is_null() || *error == "" || *error == false {
         return None;
     }
-    let as_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    let parts = [&error["message"], &error["data"]]
+    let code = decode_value(&error["code"]).parse::<i64>().unwrap_or(0);
+    let mut parts: Vec<String> = [&error["message"], &error["data"]]
         .into_iter()
-        .filter(|part| !part.is_null());
-    let message = match parts.map(as_text).collect::<Vec<_>>() {
-        parts if parts.is_empty() => as_text(error),
-        parts => parts.join(": "),
-    };
-    Some(RpcError::refused(
-        as_text(&error["code"]).parse::<i64>().unwrap_or(0),
-        message,
-    ))
+        .filter(|part| !part.is_null())
+        .map(decode_value)
+        .collect();
+    if parts.is_empty() {
+        return Some(RpcError::refused(code, decode_value(error)));
+    }
+    let mut others = error.as_object().cloned().unwrap_or_default();
+    others.retain(|name, _| !["code", "message", "data"].contains(&name.as_str()));
+    if !others.is_empty() {
+        parts.push(decode_value(&others.into()));
+    }
+    Some(RpcError::refused(code, parts.join(": ")))
+}
+
+/// Returns the content of a string, or the JSON text of any other value without its escapes.
+fn decode_value(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        _ => decode_body(value.to_string().as_bytes()),
+    }
 }
 
 /// Builds a JSON-RPC request.

@@ -15,9 +15,10 @@ use trialnet_template::Variables;
 
 use crate::beacon::BeaconClient;
 use crate::json::{MAX_HASH, QUOTED_BYTES, number, quote, truncate};
+use crate::refusal::decode_body;
 use crate::{
     AppState, BatchFuture, BatchSize, BlockTxs, ClientFactory, CometClient, Committed, Connection, EthClient, Leader,
-    MAX_HEADERS, METHOD_NOT_FOUND, NodeClient, Participants, Peers, Protocol, RpcError, RpcFuture, Status, Validator,
+    MAX_HEADERS, NodeClient, Participants, Peers, Protocol, RefusalKind, RpcError, RpcFuture, Status, Validator,
     ValidatorSet, send_one_by_one,
 };
 
@@ -145,7 +146,7 @@ impl QueryClient {
         };
         match self.look_up(query, ("height", height.into()), number).await {
             // Ethereum's execution clients return an error until the first block is finalized.
-            Err(error) if is_not_found(&error) => Ok(Some(0)),
+            Err(error) if error.kind() == Some(RefusalKind::Absent) => Ok(Some(0)),
             found => Ok(Some(found?.unwrap_or_default().min(height))),
         }
     }
@@ -154,6 +155,7 @@ impl QueryClient {
     async fn submit(&self, send: &SendTxQuery, (name, value): (&str, Value)) -> Result<String, RpcError> {
         let variables = self.variables.clone().with(name, &value);
         self.connection
+            .verifying_paths()
             .send_with(&send.query.request, &variables, |response| {
                 check_code(response, send.code.as_deref())?;
                 text(find(response, &send.query.pointer)?)
@@ -173,8 +175,8 @@ impl QueryClient {
     async fn find_tx(&self, tx: &TxQuery, id: &str) -> Result<Option<Committed>, RpcError> {
         let response = self.look_up(&tx.query, ("hash", id.into()), |found| parse_height_and_code(tx, found));
         let found = match response.await {
-            Err(error) if is_not_found(&error) => None,
-            Err(RpcError::Refused { message, .. }) if tx.not_found.iter().any(|text| message.contains(text)) => None,
+            Err(error) if error.is_not_found() => None,
+            Err(RpcError::Refused { answer, .. }) if tx.not_found.iter().any(|text| answer.contains(text)) => None,
             found => found?.flatten(),
         };
         let Some((height, code)) = found else { return Ok(None) };
@@ -185,17 +187,6 @@ impl QueryClient {
             log: String::new(),
         }))
     }
-}
-
-/// Returns whether a node reports that it lacks the requested item, as opposed to the requested JSON-RPC method.
-fn is_not_found(error: &RpcError) -> bool {
-    let RpcError::Refused { code, message } = error else {
-        return false;
-    };
-    let message = message.to_lowercase();
-    // A server error, such as "leader not found", says nothing about the item. 14 is gRPC's UNAVAILABLE.
-    !matches!(*code, METHOD_NOT_FOUND | 14 | 500..600)
-        && (message.contains("not found") || message.contains("unknown block"))
 }
 
 impl NodeClient for QueryClient {
@@ -285,7 +276,7 @@ impl NodeClient for QueryClient {
                     let response = self.look_up(query, ("height", height.into()), |found| parse_state(found, state));
                     let Some(hash) = response.await?.flatten() else {
                         let message = format!("the state of block {height} is not available");
-                        return Err(RpcError::refused(0, message));
+                        return Err(RpcError::absent(message));
                     };
                     Ok(Some(hash))
                 }
@@ -387,7 +378,7 @@ impl NodeClient for QueryClient {
                 return Err(RpcError::unsupported("read_key"));
             };
             match self.look_up(query, ("key", key.into()), parse_string).await {
-                Err(error) if is_not_found(&error) => Ok(String::new()),
+                Err(error) if error.is_not_found() => Ok(String::new()),
                 found => Ok(found?.unwrap_or_default()),
             }
         })
@@ -559,7 +550,14 @@ pub(crate) fn check_code(response: &Value, pointer: Option<&str>) -> Result<(), 
     };
     match number(find(response, pointer)?)? {
         0 => Ok(()),
-        code => Err(RpcError::refused(code, quote(response.to_string().as_bytes()))),
+        code => {
+            let body = response.to_string().into_bytes();
+            Err(RpcError::described(
+                code.cast_signed(),
+                quote(&body),
+                decode_body(&body),
+            ))
+        }
     }
 }
 

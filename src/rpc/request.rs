@@ -1,6 +1,7 @@
 //! Sends the [`Request`]s that a scenario or a chain definition describes.
 
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName};
+use reqwest::{RequestBuilder, StatusCode};
 use serde_json::Value;
 use trialnet_model::definition::query::{Operation, Request, Tls};
 use trialnet_model::number::{significant_digits, would_round};
@@ -11,7 +12,9 @@ use trialnet_template::{TemplateError, Variables};
 
 use crate::connection::Received;
 use crate::json::{parse_result, quote, quote_numbers};
-use crate::{Connection, MAX_BODY, RpcError, json};
+use crate::refusal::decode_body;
+use crate::unknown_path::NO_SUCH_PATH;
+use crate::{Connection, MAX_BODY, RefusalKind, RpcError, json};
 
 /// The template variable from which a request's `transform` reads the response.
 pub const RESPONSE: &str = "response";
@@ -146,8 +149,10 @@ impl Connection {
     ) -> Result<T, RpcError> {
         let mut extended = variables.clone();
         for (name, earlier) in &request.with {
-            let received = self.receive(earlier, &extended).await?;
-            let response = received.decode(|body| parse_response(earlier, body, exceeds_float))?;
+            let received = self.receive(earlier, &extended).await;
+            let response = received
+                .and_then(|received| received.decode(|body| parse_response(earlier, body, exceeds_float)))
+                .map_err(|error| error.of_preceding(&format!("`with.{name}`")))?;
             extended = extended.with(name, &response);
         }
         let received = self.receive(request, &extended).await?;
@@ -167,7 +172,7 @@ impl Connection {
         if let Operation::Command { component, .. } = &request.operation {
             return self.run_command(component, rendered.args).await;
         }
-        let mut headers = rendered
+        let headers = rendered
             .header_map()
             .map_err(|name| cannot_send(request, format!("invalid header `{name}`")))?;
         let port = self.to_port(&request.port, rendered.tls)?;
@@ -182,30 +187,46 @@ impl Connection {
                 body: response.to_string().into_bytes(),
             });
         }
-        let url = port.url(&rendered.path);
-        let sent = match rendered.body {
-            Value::Null => port.http()?.get(url),
-            Value::String(text) => port.http()?.post(url).body(text),
-            body => {
-                let json = reqwest::header::HeaderValue::from_static("application/json");
-                headers.entry(CONTENT_TYPE).or_insert(json);
-                port.http()?.post(url).body(body.to_string())
-            }
-        };
-        let (status, _, received) = port.fetch(sent.headers(headers), MAX_BODY).await?;
+        let build = |path: &str| port.build_http(path, &rendered.body, headers.clone());
+        let (status, _, received) = port.fetch(build(&rendered.path)?, MAX_BODY).await?;
         if status.is_success() {
             return Ok(received);
         }
+        let code = i64::from(status.as_u16());
+        let json_rpc_error = parse_result(&received.body).err().and_then(|error| error.kind());
         // Some servers send their JSON-RPC errors with an HTTP error status, such as 500. The statuses 502 to 504 mean
         // that the server is unavailable, whatever the body says.
-        let has_json_rpc_error = matches!(request.operation, Operation::JsonRpc { .. })
-            && !(502..=504).contains(&status.as_u16())
-            && matches!(parse_result(&received.body), Err(RpcError::Refused { .. }));
-        if has_json_rpc_error {
+        let is_call = matches!(request.operation, Operation::JsonRpc { .. });
+        if is_call && json_rpc_error.is_some() && !(502..=504).contains(&code) {
             return Ok(received);
         }
         let message = format!("{}; received {}", received.source, quote(&received.body));
-        Err(RpcError::refused(status.as_u16(), message))
+        let answer = format!("HTTP {status}: {}", decode_body(&received.body));
+        let mut is_unknown = json_rpc_error == Some(RefusalKind::Unsupported);
+        if self.verifies_paths && status == StatusCode::NOT_FOUND && !is_unknown {
+            let check = port.is_unknown_path(&rendered.path, &received.body, build(NO_SUCH_PATH)?);
+            is_unknown = Box::pin(check).await?;
+        }
+        if is_unknown {
+            let message = format!("no such path or method: {message}");
+            return Err(RpcError::refusal(RefusalKind::Unsupported, code, message, answer));
+        }
+        Err(RpcError::described(code, message, answer))
+    }
+
+    /// Builds a GET request if `body` is `null`, and otherwise a POST request.
+    fn build_http(&self, path: &str, body: &Value, mut headers: HeaderMap) -> Result<RequestBuilder, RpcError> {
+        let url = self.url(path);
+        let request = match body {
+            Value::Null => self.http()?.get(url),
+            Value::String(text) => self.http()?.post(url).body(text.clone()),
+            body => {
+                let json = reqwest::header::HeaderValue::from_static("application/json");
+                headers.entry(CONTENT_TYPE).or_insert(json);
+                self.http()?.post(url).body(body.to_string())
+            }
+        };
+        Ok(request.headers(headers))
     }
 
     async fn run_command(&self, component: &str, args: Vec<String>) -> Result<Received, RpcError> {
@@ -240,7 +261,12 @@ impl Connection {
         };
         let printed = [output.stderr.trim(), output.stdout.trim()].join("\n");
         let message = format!("{source} failed and printed {}", quote(printed.as_bytes()));
-        Err(RpcError::refused(code, message))
+        let answer = [&output.stderr, &output.stdout].map(|text| decode_body(text.as_bytes()));
+        Err(RpcError::described(
+            code.into(),
+            message,
+            answer.join("\n").trim().to_owned(),
+        ))
     }
 }
 

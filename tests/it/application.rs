@@ -108,6 +108,8 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
     let future = "expect.rpc.request = '/block?height=1000000'\nexpect.rpc.fails";
     session.pass(&format!("{future} = 'must be less than or equal to'"));
     session.fail(&format!("{future} = 'is not available'"), "expect/rpc", "HTTP 500");
+    let misspelled = "expect.rpc = { request = '/txs?hash=0xAB', fails = 'not found' }";
+    session.fail(misspelled, "expect/rpc", "no such path");
     session.pass("expect.rpc = { grpc = 'cosmos.gov.v1.Query/Proposal', body.proposal_id = 9, fails = 'exist' }");
     // The response contains this text, but is no error.
     let success = "expect.rpc = { request = '/status#/result/node_info/moniker', fails = 'validator' }";
@@ -179,6 +181,26 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
         let text = fs::read_to_string(session.0.path().join("run").join(file)).unwrap();
         assert!(!text.contains("abandon"), "{file} has the mnemonic");
     }
+}
+
+#[test]
+#[ignore = "needs chain binaries"]
+fn a_refused_fee_is_not_the_failure_of_a_message() {
+    require_binary("wasmd-0.55.1");
+    let session = Session::start(
+        "[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 1\nblock_time = '200ms'
+         config.'app.minimum-gas-prices' = '0.025stake'
+         accounts = { bob = '20000stake', carol = '1stake' }",
+    );
+    let vote = |from: &str, error: &str| {
+        let message = "'@type' = '/cosmos.gov.v1.MsgVote', proposal_id = 9, option = 'VOTE_OPTION_YES'";
+        format!("tx = {{ from = '{from}', message = {{ {message} }}, fails = '{error}' }}")
+    };
+    session.pass(&vote("bob", "inactive proposal"));
+    session.fail(&vote("bob", "insufficient funds"), "expect/tx", "inactive proposal");
+    let unpaid = session.send(&vote("carol", "insufficient funds"));
+    assert_ne!(unpaid["state"], "passed", "{unpaid:#}");
+    assert!(unpaid.to_string().contains("cannot pay the fee"), "{unpaid:#}");
 }
 
 #[test]

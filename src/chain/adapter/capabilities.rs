@@ -281,6 +281,12 @@ pub trait Transactions: Send + Sync {
     fn is_malformed(&self, _log: &str) -> bool {
         false
     }
+
+    /// Returns whether a node's reason for rejecting a transaction is about a part that trialnet has chosen: the fee,
+    /// the sequence number or the signature. The node has then not executed the content, so `fails` is not met.
+    fn rejects_fee_or_signature(&self, _plan: &Plan, _log: &str) -> bool {
+        false
+    }
 }
 
 /// A transaction whose nonce and fee a node must supply. Addresses and amounts are in the chain's notation.

@@ -13,6 +13,27 @@ use super::decimal::{self, ONE};
 use super::proto;
 use super::query::{is_unknown_method, query};
 
+/// The error of a sender that cannot pay the fee. A transfer that exceeds the balance has this text only once.
+pub(super) const CANNOT_PAY: &str = "insufficient funds: insufficient funds";
+/// The text with which the SDK introduces the error of a message.
+pub(super) const MESSAGE_FAILED: &str = "failed to execute message";
+
+/// Parts of the errors with which the SDK rejects a transaction's fee, gas limit, sequence number or signature.
+const REJECTED_FEE_OR_SIGNATURE: [&str; 7] = [
+    CANNOT_PAY,
+    "insufficient fee",
+    "error escrowing funds",
+    "fee payer address",
+    "exceeds block max gas",
+    "account sequence mismatch",
+    "signature verification failed",
+];
+
+/// Returns whether the SDK has rejected a transaction for its fee or signature. A message may fail with any text.
+pub(super) fn rejects_fee_or_signature(log: &str) -> bool {
+    !log.contains(MESSAGE_FAILED) && REJECTED_FEE_OR_SIGNATURE.iter().any(|text| log.contains(text))
+}
+
 /// Positive prices of a unit of gas by denomination, in multiples of 10^-18 tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GasPrices(BTreeMap<String, u128>);
@@ -128,6 +149,17 @@ mod tests {
         assert_eq!(GasPrices::parse("1au").unwrap().to_string(), "1au");
         let high = GasPrices::parse("4000000000000000atoken").unwrap();
         assert_eq!(high.fee(500_000).next().unwrap().1, 2 * 10_u128.pow(21));
+    }
+
+    #[test]
+    fn only_an_error_before_the_messages_is_about_the_fee() {
+        let unpaid = "spendable balance 20000stake is smaller than 50069stake: insufficient funds: insufficient funds";
+        assert!(rejects_fee_or_signature(unpaid));
+        assert!(rejects_fee_or_signature(
+            "insufficient fees; got:  required: 12502stake"
+        ));
+        let of_message = format!("failed to execute message; message index: 0: {unpaid}");
+        assert!(!rejects_fee_or_signature(&of_message));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::query::{is_unknown_method, query};
 use super::tx::{self, SignerData, build_tx, encode_address, module_address};
 use super::{CosmosSdk, account, expected_sequence, genesis, proto, schema};
 
-/// The gas limit if the simulation fails. The transaction may still succeed after a pending one.
+/// The gas limit if the simulation fails and the sender is rich enough. The transaction may still succeed after a pending one.
 const FALLBACK_GAS: u64 = 2_000_000;
 /// The additional gas for each byte of such a transaction.
 const FALLBACK_GAS_PER_BYTE: u64 = 30;
@@ -180,11 +180,51 @@ pub(super) async fn sign_with_estimate(plan: &Plan, name: &str, body: &[u8], rpc
         used = client.simulate(&sign(0, &data)).await;
     }
     let gas = match used {
-        Ok(used) => (used.saturating_mul(3) / 2).saturating_add(FEE_GAS),
-        Err(RpcError::Refused { .. }) => fallback,
+        Ok(used) => add_margin(used),
+        Err(RpcError::Refused { .. }) if can_spare_fee(rpc, &signer.address(), &data.prices, fallback).await? => {
+            fallback
+        }
+        Err(RpcError::Refused { .. }) => {
+            let used = read_gas_until_failure(rpc, sign(0, &data)).await;
+            used.map_or(fallback, add_margin)
+        }
         Err(error) => return Err(error),
     };
     Ok(sign(gas, &data))
+}
+
+/// Returns the gas limit for a transaction whose simulation has `used` this much.
+const fn add_margin(used: u64) -> u64 {
+    (used.saturating_mul(3) / 2).saturating_add(FEE_GAS)
+}
+
+/// Returns whether the fee for a `gas` limit takes at most half of each balance of `address`. The chain charges the
+/// whole limit before it executes a message, so a higher fee could itself make the message fail.
+async fn can_spare_fee(rpc: &Rpc, address: &str, prices: &GasPrices, gas: u64) -> Result<bool, RpcError> {
+    let fee: Vec<_> = prices.fee(gas).collect();
+    for (denom, amount) in fee {
+        let address = address.to_owned();
+        let request = proto::QueryBalanceRequest { address, denom };
+        let balance = match query(rpc, "/cosmos.bank.v1beta1.Query/Balance", &request).await {
+            // Only a balance above 128 bits is no such number.
+            Ok(proto::QuerySupplyOfResponse { amount: coin }) => coin.amount.parse().unwrap_or(u128::MAX),
+            Err(RpcError::Refused { .. }) => 0,
+            Err(error) => return Err(error),
+        };
+        if amount > balance / 2 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns the gas that the simulation of a transaction uses until it fails. Only the error of the gRPC service has it.
+async fn read_gas_until_failure(rpc: &Rpc, tx: Vec<u8>) -> Option<u64> {
+    let request = proto::SimulateRequest { tx };
+    let response = query::<()>(rpc, "/cosmos.tx.v1beta1.Service/Simulate", &request).await;
+    let error = response.err()?;
+    let (_, after) = error.own_answer()?.rsplit_once("gas used: '")?;
+    after.split_once('\'')?.0.parse().ok()
 }
 
 /// Returns the number of the account derived from `name`. One that the scenario brings may be in its genesis file.
@@ -212,13 +252,21 @@ mod tests {
 
     use super::*;
 
-    /// Signs a transaction for a node that expects the sequence 7, and then answers a simulation with `response`.
-    async fn auth_info(response: Value) -> proto::AuthInfo {
+    /// Signs a transaction for a node that expects the sequence 7, and then answers a simulation with `response`. The
+    /// sender has this `balance`.
+    async fn auth_info(response: Value, balance: u128) -> proto::AuthInfo {
         let has_asked = Arc::new(AtomicBool::new(false));
-        let handler = move |_: axum::http::Uri| {
-            let mismatch = json!({ "code": 32, "log": "account sequence mismatch, expected 7, got 0" });
-            let is_second = has_asked.swap(true, Ordering::Relaxed);
-            let response = if is_second { response.clone() } else { mismatch };
+        let handler = move |uri: axum::http::Uri| {
+            let response = if uri.to_string().contains("Balance") {
+                let amount = tx::coin(("uown".to_owned(), balance));
+                json!({ "value": BASE64.encode(proto::QuerySupplyOfResponse { amount }.encode_to_vec()) })
+            } else if uri.to_string().contains("Simulate") {
+                json!({ "code": 6, "log": "inactive proposal with gas used: '40000': unknown request" })
+            } else if has_asked.swap(true, Ordering::Relaxed) {
+                response.clone()
+            } else {
+                json!({ "code": 32, "log": "account sequence mismatch, expected 7, got 0" })
+            };
             async move { axum::Json(json!({ "jsonrpc": "2.0", "id": 1, "result": { "response": response } })) }
         };
         let address = trialnet_testutil::serve(handler).await;
@@ -239,15 +287,21 @@ mod tests {
     #[tokio::test]
     async fn a_simulation_gives_the_sequence_and_the_gas() {
         let value = BASE64.encode(r#"{"gas_info":{"gas_used":"100000"}}"#);
-        let info = auth_info(json!({ "value": value })).await;
+        let info = auth_info(json!({ "value": value }), 0).await;
         assert_eq!((info.signer_infos[0].sequence, info.fee.gas_limit), (7, 200_000));
         assert_eq!(info.fee.amount[0].amount, "100000");
 
-        let info = auth_info(json!({ "code": 5, "log": "insufficient funds" })).await;
+        let info = auth_info(json!({ "code": 5, "log": "insufficient funds" }), 10_000_000).await;
         assert_eq!(
             (info.signer_infos[0].sequence, info.fee.gas_limit),
             (7, FALLBACK_GAS + 4 * FALLBACK_GAS_PER_BYTE)
         );
+    }
+
+    #[tokio::test]
+    async fn a_failing_message_of_a_poor_sender_gets_only_the_gas_that_it_uses() {
+        let info = auth_info(json!({ "code": 2, "log": "inactive proposal" }), 400_000).await;
+        assert_eq!((info.signer_infos[0].sequence, info.fee.gas_limit), (7, 110_000));
     }
 
     #[test]

@@ -21,6 +21,36 @@ const CONTRACT_GAS: u64 = 9_000_000;
 /// The gas limit of a transaction whose estimate has failed. It may still succeed after a pending one.
 const FALLBACK_GAS: u64 = 2_000_000;
 
+/// The most that a transaction may pay.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Offer {
+    /// The gas limit.
+    pub(super) gas: u64,
+    /// The highest price of a unit of gas, in wei.
+    pub(super) price: u64,
+}
+
+impl Offer {
+    /// Adds a margin to a node's estimates: of the gas, if that has succeeded, and of the `price` of a unit of gas in
+    /// wei. The sender can pay the result with the wei that are `left` beside the transaction's value. `None` is left
+    /// after an overdraft, which the node must get the chance to reject.
+    ///
+    /// # Errors
+    /// The lowest fee in wei, if the sender cannot pay it.
+    pub(super) fn at_market(estimate: Option<u64>, price: u128, left: Option<u128>) -> Result<Self, u128> {
+        let price = u64::try_from(price).unwrap_or(u64::MAX);
+        let price = price.saturating_mul(2).saturating_add(PRIORITY_FEE);
+        let needed = estimate.unwrap_or(TRANSFER_GAS);
+        let affordable = left.map_or(u128::MAX, |left| left / u128::from(price));
+        if affordable < u128::from(needed) {
+            return Err(u128::from(needed) * u128::from(price));
+        }
+        let wanted = estimate.map_or(FALLBACK_GAS, |gas| gas.saturating_add(gas / 2));
+        let gas = wanted.min(u64::try_from(affordable).unwrap_or(u64::MAX));
+        Ok(Self { gas, price })
+    }
+}
+
 /// An unsigned Ethereum transaction: a transfer, a contract deployment or a contract call.
 pub(super) struct Transaction<'a> {
     /// The number of transactions that the account has already sent.
@@ -45,14 +75,6 @@ impl Transaction<'_> {
         self.sign(key, CONTRACT_GAS, 0)
     }
 
-    /// Signs the transaction with a margin on a node's estimates: of its gas, if that has succeeded, and of the `price`
-    /// of a unit of gas in wei.
-    pub(super) fn sign_at_market(&self, key: &Key, estimate: Option<u64>, price: u128, value: u128) -> Vec<u8> {
-        let gas = estimate.map_or(FALLBACK_GAS, |gas| gas.saturating_add(gas / 2));
-        let offer = u64::try_from(price).unwrap_or(u64::MAX).saturating_mul(2);
-        self.sign_with_offer(key, gas, offer.saturating_add(PRIORITY_FEE), value)
-    }
-
     /// Signs the transaction with a gas limit and a value in wei.
     ///
     /// With dynamic fees, the sender pays its block's base fee, whatever the offer. The highest offer that nodes accept
@@ -63,7 +85,7 @@ impl Transaction<'_> {
     }
 
     /// Signs the transaction with an offer of `max_fee` wei per unit of gas.
-    fn sign_with_offer(&self, key: &Key, gas: u64, max_fee: u64, value: u128) -> Vec<u8> {
+    pub(super) fn sign_with_offer(&self, key: &Key, gas: u64, max_fee: u64, value: u128) -> Vec<u8> {
         if self.is_legacy {
             return self.sign_legacy(key, max_fee, gas, value);
         }
@@ -122,6 +144,16 @@ pub(super) fn contract_address(account: &[u8; 20]) -> [u8; 20] {
 mod tests {
 
     use super::*;
+
+    #[test]
+    fn the_sender_can_pay_the_offer_unless_the_value_is_an_overdraft() {
+        let fee = |gas: u64| u128::from(gas * PRIORITY_FEE);
+        let gas = |estimate, left| Offer::at_market(estimate, 0, left).map(|offer| offer.gas);
+        assert_eq!(gas(Some(30_000), Some(fee(900_000))), Ok(45_000));
+        assert_eq!(gas(None, Some(fee(900_000))), Ok(900_000));
+        assert_eq!(gas(None, None), Ok(FALLBACK_GAS));
+        assert_eq!(gas(Some(30_000), Some(fee(29_999))), Err(fee(30_000)));
+    }
 
     /// Uses an account whose contract addresses are known from mainnet.
     #[test]

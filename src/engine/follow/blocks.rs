@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use trialnet_judge::Judge;
 use trialnet_model::{Ms, NodeName};
-use trialnet_rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_rpc::{RefusalKind, Rpc, RpcError};
 
 use crate::network::Network;
 
@@ -98,7 +98,7 @@ impl BlockFollower {
             };
             tracing::debug!("cannot read block {height} from {node}: {error}");
             self.nodes.push(node);
-            if matches!(error, RpcError::Refused { code, .. } if code == METHOD_NOT_FOUND) {
+            if error.kind() == Some(RefusalKind::Unsupported) {
                 return Err(ReadError::Unsupported);
             }
             failures += 1;

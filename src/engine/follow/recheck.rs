@@ -13,7 +13,7 @@ use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
 use trialnet_observer::history::{find_pruning_boundary, serves};
-use trialnet_rpc::{METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_rpc::{RefusalKind, Rpc};
 use trialnet_tasks::join_all;
 
 use super::results::{
@@ -124,6 +124,11 @@ async fn look_up_commits(network: &Network, node: &NodeName) -> BTreeMap<String,
             }
             Some(Ok(Some(_))) => result.lost.push((hash, height)),
             Some(Ok(None)) => missing.push((id, hash, height)),
+            // Any other error may come from a node that rebuilds its index, or has been told to keep none.
+            Some(Err(timed_out)) if timed_out.last.kind() == Some(RefusalKind::Corrupt) => {
+                result.lost.push((hash, height));
+                is_answering = false;
+            }
             Some(Err(_)) | None => {
                 result.unanswered += 1;
                 is_answering = false;
@@ -190,16 +195,14 @@ impl<'a> MissingTxs<'a> {
         match self.rpc.block_txs(height).await {
             Ok(block) if !lists(&block, hash) => Some(true),
             Ok(_) => self.is_index_entry_lost(hash, height).await,
-            Err(RpcError::Refused {
-                code: METHOD_NOT_FOUND, ..
-            }) => {
+            Err(error) if error.kind() == Some(RefusalKind::Unsupported) => {
                 let has_expired = self.has_expired(hash, height).await?;
                 if has_expired {
                     self.network.txs.expired_index.fetch_max(height, Ordering::Relaxed);
                 }
                 Some(!has_expired)
             }
-            Err(error) => error.is_absence().then_some(true),
+            Err(error) => error.lacks_data().then_some(true),
         }
     }
 

@@ -7,7 +7,7 @@ use trialnet_model::definition::query::Queries;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure, TxEvent};
 use trialnet_model::{Ms, NodeName};
-use trialnet_rpc::{Committed, METHOD_NOT_FOUND, Rpc, RpcError};
+use trialnet_rpc::{Committed, RefusalKind, Rpc, RpcError};
 
 use super::debts::accepted_now;
 use super::recheck::MissingTxs;
@@ -24,7 +24,7 @@ const RECHECK_INTERVAL: Ms = Ms::secs(2);
 fn is_unusable(error: &RpcError) -> bool {
     match error {
         RpcError::Failed { cause, .. } => matches!(cause, RpcFailure::NotSent | RpcFailure::InvalidResponse),
-        RpcError::Refused { code, .. } => *code == METHOD_NOT_FOUND,
+        RpcError::Refused { kind, .. } => *kind == RefusalKind::Unsupported,
         RpcError::NotFinal(_) => false,
     }
 }

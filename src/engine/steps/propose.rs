@@ -15,7 +15,7 @@ use super::messages::MessageEncoder;
 use crate::environment::Environment;
 use crate::network::Network;
 use crate::probe::poll_until;
-use crate::tx_results::{is_malformed, with_advice};
+use crate::tx_results::{is_malformed, meets_fails, with_advice};
 
 /// How long the other nodes may take to execute the block that has decided a proposal.
 const SPREAD_TIMEOUT: Ms = Ms::secs(3);
@@ -51,14 +51,20 @@ pub(super) async fn propose(
         Ok(()) => String::new(),
         // A failed vote is not the failure of the proposal.
         Err(ProposalError::TxFailed(tx)) if id.is_none() => tx.log,
-        Err(ProposalError::Rpc(_, RpcError::Refused { message, .. })) if id.is_none() => message,
+        Err(ProposalError::Rpc(_, ref error))
+            if id.is_none()
+                && let Some(answer) = error.own_answer()
+                && !answer.is_empty() =>
+        {
+            answer.to_owned()
+        }
         Err(ProposalError::Rejected(reason)) => reason,
         Err(error) => return Err(classify(network, proposal, &error)),
     };
     network.record_result(step, &proposal.id, json!({ "proposal_id": id, "error": reason }));
     let observed = match &proposal.fails {
         None if reason.is_empty() => return Ok(()),
-        Some(text) if reason.contains(text) => return Ok(()),
+        Some(text) if meets_fails(network, &reason, text) => return Ok(()),
         _ if id.is_none() && is_malformed(network, &reason) => {
             return Err(StepFailure::infra(
                 InfraCode::InvalidTx,

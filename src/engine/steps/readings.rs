@@ -23,6 +23,8 @@ use crate::network::Network;
 const POLL_INTERVAL: Ms = Ms(500);
 /// The maximum size of a recorded value, in bytes of JSON.
 const MAX_VALUE: usize = 64 * 1024;
+/// How many bytes of a node's error are recorded from its start.
+const MAX_ERROR: usize = 4096;
 
 /// Where a step reads a node's value.
 pub(super) enum ValueSource {
@@ -32,8 +34,8 @@ pub(super) enum ValueSource {
     Counters(MetricSelector),
     /// A part of the response to a request.
     Response(Box<Query>),
-    /// The text of the error with which a node answers a request.
-    Error(Box<Query>),
+    /// The error with which a node answers a request, and the text that is searched in it.
+    Error(Box<Query>, String),
 }
 
 /// For an expectation on a metric or a response, polls the nodes in the background until the judge has decided it.
@@ -45,7 +47,6 @@ pub(super) fn start_polling(
 ) -> Result<(), StepFailure> {
     let mut condition = expect.condition.clone();
     let (source, test) = match &mut condition {
-        Condition::Response(query, test) if test.fails.is_some() => (ValueSource::Error(query.clone()), &mut **test),
         Condition::Response(query, test) => (ValueSource::Response(query.clone()), &mut **test),
         Condition::Series(tested) => match (tested.series.clone(), tested.statistic) {
             (Series::Metric(metric), Statistic::Increase) => (ValueSource::Counters(metric), &mut tested.test),
@@ -58,6 +59,10 @@ pub(super) fn start_polling(
     let variables = environment.variables(network);
     let failed = |error| StepFailure::infra(InfraCode::Render, format!("a valid test for `{test}`"), error);
     *test = *render_predicate(test, &variables).map_err(failed)?;
+    let source = match (source, &test.fails) {
+        (ValueSource::Response(query), Some(wanted)) => ValueSource::Error(query, wanted.clone()),
+        (source, _) => source,
+    };
     network.engine.record(Record::Condition { step, condition });
     let nodes = match &expect.nodes {
         Some(named) => named.clone(),
@@ -148,15 +153,32 @@ async fn try_read(connection: &Connection, source: &ValueSource, variables: &Var
             let response = connection.send(&query.request, variables).await;
             response.map(|response| select_value(&response, &query.pointer))
         }
-        ValueSource::Error(query) => match connection.send(&query.request, variables).await {
+        ValueSource::Error(query, wanted) => match connection.verifying_paths().send(&query.request, variables).await {
             // This is no text, so that a response never passes for an error that it quotes.
             Ok(_) => Ok(Reading::Value(json!({ "error": null }))),
-            Err(error @ RpcError::Refused { .. }) if !is_closed_behind_gateway(&error) => {
-                Ok(Reading::Value(error.to_string().into()))
-            }
-            Err(error) => Err(error),
+            Err(error) => read_refusal(&error, wanted).ok_or(error),
         },
     }
+}
+
+/// Returns the node's error and its code as a value, if the node has refused this very request. Of a long error, the
+/// value has the start, and the text `wanted` if the error contains it.
+fn read_refusal(error: &RpcError, wanted: &str) -> Option<Reading> {
+    let mut text = error.own_answer()?.to_owned();
+    if is_closed_behind_gateway(error) {
+        return None;
+    }
+    if let RpcError::Refused { code, .. } = error
+        && *code != 0
+        && !text.contains(&code.to_string())
+    {
+        text = format!("{text} ({code})");
+    }
+    if text.len() > MAX_ERROR {
+        let found = if text.contains(wanted) { wanted } else { "" };
+        text = format!("{}…{found}", &text[..text.floor_char_boundary(MAX_ERROR)]);
+    }
+    Some(Reading::Value(text.into()))
 }
 
 /// Returns the reading for a failed request. An invalid response lacks the value; an oversized one may have it.
@@ -173,7 +195,7 @@ fn classify_error(error: &RpcError) -> Reading {
 /// Returns whether a REST gateway says that it cannot connect to its gRPC server, in the words of grpc-go. A Cosmos SDK
 /// node may open that server last, and its gateway connects again only after a back-off.
 fn is_closed_behind_gateway(error: &RpcError) -> bool {
-    matches!(error, RpcError::Refused { code: 503, message } if message.contains("while dialing"))
+    matches!(error, RpcError::Refused { code: 503, answer, .. } if answer.contains("while dialing"))
 }
 
 /// Returns the page of metrics in which a selector's series are expected.
@@ -266,6 +288,22 @@ mod tests {
         assert_matches!(unavailable(closed), Reading::Failed(RpcFailure::Refused, _));
         let leaderless = r#"{"code":14,"message":"etcdserver: no leader"}"#;
         assert_matches!(unavailable(leaderless), Reading::Missing(_));
+    }
+
+    #[test]
+    fn fails_searches_the_whole_error_and_its_code_but_no_words_of_trialnet() {
+        let error = RpcError::refused(-32004, format!("{}ahead of the head", "é ".repeat(MAX_VALUE)));
+        for (wanted, holds) in [("ahead of", true), ("-32004", true), ("error", false), ("code", false)] {
+            let predicate = Predicate {
+                fails: Some(wanted.to_owned()),
+                ..Predicate::default()
+            };
+            let reading = read_refusal(&error, wanted).unwrap();
+            assert_eq!(predicate.test(reading.value().unwrap()), Some(holds), "{wanted}");
+            assert!(reading.value().unwrap().to_string().len() < 2 * MAX_ERROR);
+        }
+        let unknown = RpcError::refused(-32601, "Method not found".to_owned());
+        assert_eq!(read_refusal(&unknown, "not found"), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! The judge does not track such a transaction, because to it any failure is a finding.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use trialnet_model::Tx;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
@@ -12,7 +12,7 @@ use super::failure::StepFailure;
 use crate::network::Network;
 use crate::probe::poll_until;
 use crate::results::describe_tx;
-use crate::tx_results::{is_malformed, with_advice};
+use crate::tx_results::{is_malformed, meets_fails, rejects_fee_or_signature, with_advice};
 
 /// Waits until a block includes the transaction `hash`, which its node has accepted, and checks its result.
 pub(super) async fn wait_for_rejection(network: &Network, step: usize, tx: &Tx, hash: &str) -> Result<(), StepFailure> {
@@ -35,13 +35,26 @@ pub(super) async fn wait_for_rejection(network: &Network, step: usize, tx: &Tx, 
     }
 }
 
+/// Checks the `error` with which a node has answered the submission of a transaction that must fail.
+pub(super) fn check_refusal(network: &Network, step: usize, tx: &Tx, error: &RpcError) -> Result<(), StepFailure> {
+    let Some(answer) = error.own_answer() else {
+        let observed = format!("{} has not examined it: {error}", tx.node);
+        return Err(StepFailure::unmet(
+            FindingCode::ExpectTx,
+            describe_expected(tx),
+            observed,
+        ));
+    };
+    check_rejection(network, step, tx, json!({ "error": answer }))
+}
+
 /// Records the `result` of a transaction that must fail, and checks its `error`.
-pub(super) fn check_rejection(network: &Network, step: usize, tx: &Tx, result: Value) -> Result<(), StepFailure> {
+fn check_rejection(network: &Network, step: usize, tx: &Tx, result: Value) -> Result<(), StepFailure> {
     network.record_result(step, &tx.id, result.clone());
     let expected = describe_expected(tx);
     let observed = match result["error"].as_str() {
-        Some(error) if error.contains(tx.fails.as_deref().unwrap_or_default()) => return Ok(()),
-        Some(error) if is_malformed(network, error) => {
+        Some(error) if meets_fails(network, error, tx.fails.as_deref().unwrap_or_default()) => return Ok(()),
+        Some(error) if is_malformed(network, error) || rejects_fee_or_signature(network, error) => {
             return Err(StepFailure::infra(
                 InfraCode::InvalidTx,
                 expected,

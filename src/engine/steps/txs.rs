@@ -9,13 +9,13 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{BalancesResult, Record, StepState, TxEvent};
 use trialnet_model::{Action, Call, Condition, Expect, Messages, NodeName, Plan, Step, Tx, TxBody};
-use trialnet_rpc::{Rpc, RpcError};
+use trialnet_rpc::{RefusalKind, Rpc, RpcError};
 use trialnet_tasks::join_all;
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
 use super::messages::MessageEncoder;
-use super::rejection::{check_rejection, wait_for_rejection};
+use super::rejection::{check_refusal, wait_for_rejection};
 use super::revisions::Revisions;
 use crate::backend::unsupported;
 use crate::environment::Environment;
@@ -71,8 +71,8 @@ impl Transactions {
         let hash = match send_when_synced(network, rpc, send).await {
             Ok(hash) if tx.fails.is_some() => return wait_for_rejection(network, step, tx, &hash).await,
             Ok(hash) => hash,
-            Err(SendError::Rpc(RpcError::Refused { message, .. })) if tx.fails.is_some() => {
-                return check_rejection(network, step, tx, serde_json::json!({ "error": message }));
+            Err(SendError::Rpc(error @ RpcError::Refused { .. })) if tx.fails.is_some() => {
+                return check_refusal(network, step, tx, &error);
             }
             Err(SendError::Build(failure)) => return Err(failure),
             Err(SendError::Hung(error)) => {
@@ -150,7 +150,7 @@ impl Transactions {
         let encoder = network.chain.capabilities().messages;
         let encoder = encoder.ok_or_else(|| unsupported("encode messages"))?;
         let signed = encoder.sign(&network.plan, &messages.from, &printed, &network.rpc[&tx.node]);
-        signed.await.context(InfraCode::Rpc, "cannot sign the transaction")
+        signed.await.map_err(|error| cannot_sign(&error))
     }
 
     /// Signs a payment, a deployment or a call with the nonce and the fee that the node behind `rpc` supplies.
@@ -181,7 +181,7 @@ impl Transactions {
         let transactions = network.chain.capabilities().transactions;
         let transactions = transactions.ok_or_else(|| unsupported("sign this transaction"))?;
         let signed = transactions.sign_request(&network.plan, &signer, request, rpc);
-        signed.await.context(InfraCode::Rpc, "cannot sign the transaction")
+        signed.await.map_err(|error| cannot_sign(&error))
     }
 
     /// Returns the address for a payment's `to`: the name of an account or a node, or a template.
@@ -196,6 +196,17 @@ impl Transactions {
         let rendered = self.environment.variables(network).render(&template);
         rendered.context(InfraCode::Render, "cannot render the recipient")
     }
+}
+
+/// Unless the node is unreachable or unavailable, the transaction is at fault, as with an invalid address.
+fn cannot_sign(error: &RpcError) -> InfraError {
+    let is_invalid = error.is_answer() && error.kind() != Some(RefusalKind::Unavailable);
+    let code = if is_invalid {
+        InfraCode::InvalidTx
+    } else {
+        InfraCode::Rpc
+    };
+    InfraError::new(code, format!("cannot sign the transaction: {error}"))
 }
 
 /// Returns whether the plan alone does not determine the nonce, the fee or the recipient of a transaction.

@@ -4,6 +4,8 @@
 
 mod audit;
 mod client;
+mod repeats;
+mod state;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +71,7 @@ impl CheckedLoad {
         tokio::select! {
             _ = runs => {}
             () = record_periodically => {}
+            _ = state::record_serving_nodes(&self.shared) => {}
             () = end => {}
         }
         self.shared.flush();

@@ -29,6 +29,8 @@ struct History {
     ledger: Option<(u64, Vec<Execution>)>,
     /// The first node whose balances match the ledger, and those balances.
     reference: Option<(NodeName, Vec<BalanceChange>)>,
+    /// The nodes that have answered a read of their state during the load.
+    served: BTreeSet<NodeName>,
     audited: BTreeSet<NodeName>,
     /// Why the audit could not read a node, or any node.
     unread: BTreeMap<Option<NodeName>, String>,
@@ -71,6 +73,19 @@ impl History {
             WorkloadEvent::Unread(node, reason) => {
                 self.unread.insert(node.clone(), reason.clone());
             }
+            WorkloadEvent::Served(node) => {
+                self.served.insert(node.clone());
+            }
+            WorkloadEvent::Unreadable(node, error) => return self.check_unreadable(view, node, error),
+            WorkloadEvent::Repeated { node, hash, heights } => {
+                let (first, second) = *heights;
+                let expected = format!("transaction {hash} succeeds once");
+                let observed = format!(
+                    "the final blocks of {node} list it at heights {first} and {second}, and show no failure of it"
+                );
+                let draft = DraftFinding::new(FindingCode::SafetyTxResult, view.run.now(), expected, observed);
+                return Some(draft.at_height(second));
+            }
             WorkloadEvent::NothingCommitted(rejection) => {
                 let timeout = view.run.plan().timeouts.settle;
                 let mut observed = self.describe();
@@ -103,6 +118,22 @@ impl History {
             WorkloadEvent::Balances(node, changes) => return self.check_balances(view, node, changes),
         }
         None
+    }
+
+    /// Returns the finding for a node that cannot read its state. Nothing is lost if the node has never served its
+    /// state, if a step has removed or damaged its data, or if a fault still accounts for its errors.
+    fn check_unreadable(&mut self, view: &View, node: &NodeName, error: &str) -> Option<DraftFinding> {
+        let id = view.nodes.id_of(node)?;
+        let is_excused = view.nodes[id].data().has_withdrawn() || view.exemptions().of_rpc(id).is_some();
+        if is_excused || !self.served.contains(node) {
+            self.unread.insert(Some(node.clone()), error.to_owned());
+            return None;
+        }
+        self.audited.insert(node.clone());
+        let timeout = view.run.plan().timeouts.settle;
+        let expected = "the node serves its state, as it has before";
+        let observed = format!("every read has failed for {timeout}: {error}");
+        Some(DraftFinding::new(FindingCode::SafetyHistoryLost, view.run.now(), expected, observed).on_node(id))
     }
 
     /// Checks that each nonce succeeded at most once, and with the transfer that was acknowledged.

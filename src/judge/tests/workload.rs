@@ -99,6 +99,16 @@ fn every_node_must_return_every_acknowledged_write() {
 }
 
 #[test]
+fn unreadable_state_is_lost_only_if_the_node_has_served_it() {
+    let unreadable = WorkloadEvent::Unreadable(names(&[3]).concat(), "missing trie node".to_owned());
+    for (serving, code) in [(3, "safety/history-lost"), (0, "evidence/not-evaluated")] {
+        let events = [WorkloadEvent::Served(names(&[serving]).concat()), unreadable.clone()];
+        let others = (0..3).map(|node| read_back(node, false));
+        assert_eq!(judge_audit(others.chain(events)), [code]);
+    }
+}
+
+#[test]
 fn a_nonce_succeeds_once_with_the_acknowledged_transfer() {
     assert!(judge_transfers(&[(FIRST, true), (FIRST, false), (CONFLICTING, false)], &[(5, 1); 4]).is_empty());
     assert_eq!(judge_transfers(&[(FIRST, false)], &[]), ["safety/tx-lost"]);

@@ -101,4 +101,17 @@ pub enum WorkloadEvent {
     Balances(NodeName, Vec<BalanceChange>),
     /// The audit could not read a node, or any node, for this reason.
     Unread(Option<NodeName>, String),
+    /// A node has answered a read of its state for the first time.
+    Served(NodeName),
+    /// In the audit, a node has answered a read of its state with an error for `timeouts.settle`. Holds the last one.
+    Unreadable(NodeName, String),
+    /// The audit has found a write that has succeeded twice in the final chain.
+    Repeated {
+        /// The node whose blocks show that.
+        node: NodeName,
+        /// The write's hash.
+        hash: String,
+        /// The heights of the first and the second inclusion. They may be equal.
+        heights: (u64, u64),
+    },
 }

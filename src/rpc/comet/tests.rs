@@ -150,13 +150,7 @@ async fn sends_transactions_and_reports_rejections() {
     }
     let refused = always(200, r#"{"result":{"code":2,"log":"no","hash":"AB"}}"#).await;
     let error = refused.send_tx(b"a").await.unwrap_err();
-    assert_eq!(
-        error,
-        RpcError::Refused {
-            code: 2,
-            message: "no".into()
-        }
-    );
+    assert_eq!(error, RpcError::refused(2, "no".into()));
 }
 
 #[tokio::test]

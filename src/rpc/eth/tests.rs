@@ -215,7 +215,7 @@ async fn results_come_from_single_receipts_if_the_client_has_no_block_receipts()
             "eth_getTransactionReceipt" => {
                 json!({ "result": { "blockHash": "0x11", "blockNumber": "0x3", "status": params[0] } })
             }
-            _ => json!({ "error": { "code": METHOD_NOT_FOUND, "message": "no such method" } }),
+            _ => json!({ "error": { "code": crate::METHOD_NOT_FOUND, "message": "no such method" } }),
         })
     })
     .await;

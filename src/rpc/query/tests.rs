@@ -357,16 +357,7 @@ async fn a_block_with_a_null_state_may_be_pruned() {
         ..with_height(get("/tip", "/tip"))
     };
     let error = rpc(queries).await.app_state(2).await.unwrap_err();
-    assert!(error.is_absence(), "{error}");
-}
-
-/// The message quotes the request, so it names the item even if the error is about something else.
-#[test]
-fn a_server_error_never_means_that_an_item_is_missing() {
-    for (code, expected) in [(404, true), (503, false), (14, false), (METHOD_NOT_FOUND, false)] {
-        let message = "GET /tx/AB12; received `Not Found`".to_owned();
-        assert_eq!(is_not_found(&RpcError::Refused { code, message }), expected, "{code}");
-    }
+    assert!(error.lacks_data(), "{error}");
 }
 
 #[tokio::test]

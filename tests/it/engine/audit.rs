@@ -141,6 +141,39 @@ async fn a_write_may_become_readable_long_after_its_commit() {
     assert_eq!(ended.codes(), [("safety/tx-lost", Some("validator-2"))]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn state_that_a_node_has_served_and_can_no_longer_read_is_lost() {
+    for (from, how, code) in [
+        (From::Audit, Degradation::Fails, "safety/history-lost"),
+        (From::Start, Degradation::Fails, "evidence/not-evaluated"),
+        (From::Audit, Degradation::Disconnected, "evidence/not-evaluated"),
+    ] {
+        let defect = (from, &[2][..], NodeDefect::Degraded(Request::ReadKey, how));
+        let ended = run_with_defects(plan(vec![load(true)]), &[defect]).await;
+        assert_eq!(ended.codes(), [(code, Some("validator-2"))], "{from:?} {how:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transaction_whose_lookup_finds_corrupt_data_is_lost() {
+    for (how, verdict) in [
+        (Degradation::Corrupted, Verdict::SafetyViolated),
+        (Degradation::Fails, Verdict::Inconclusive),
+    ] {
+        let defect = (From::Audit, &[2][..], NodeDefect::Degraded(Request::Tx, how));
+        run_with_defects(plan(commit_tx()), &[defect])
+            .await
+            .assert_verdict(verdict);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_succeeds_in_only_one_block() {
+    let defect = (From::Start, ALL, NodeDefect::ListsTxsTwice);
+    let ended = run_with_defects(plan(vec![load(true)]), &[defect]).await;
+    assert_eq!(ended.codes(), [("safety/tx-result", None)]);
+}
+
 /// Returns a plan with a checked load whose writes are final only after 12 blocks.
 fn plan_with_slow_finality() -> Plan {
     let mut plan = plan(vec![load(true)]);

@@ -14,6 +14,8 @@ use trialnet_rpc::{BatchSize, Rpc, RpcError};
 use trialnet_tasks::join_all;
 
 use super::client::{Client, Shared};
+use super::repeats::find_repeated_write;
+use super::state::{FIRST_OPERATION, find_unreadable};
 use crate::network::Network;
 use crate::probe::poll_until;
 use crate::tx_results::{LOOKUP_TIMEOUT, is_malformed, with_advice};
@@ -37,8 +39,8 @@ pub(super) struct Audit<'a> {
 struct ReadResult {
     /// The writes whose value the node did not return.
     missing: Vec<Operation>,
-    /// The last error, if a key was unreadable.
-    error: Option<String>,
+    /// The last write whose key was unreadable, if any, and the error.
+    error: Option<(Operation, String)>,
 }
 
 impl<'a> Audit<'a> {
@@ -64,7 +66,7 @@ impl<'a> Audit<'a> {
             nodes,
         };
         match shared.workload {
-            Workload::Writes => audit.read_each_node(|node| audit.read_writes(node)).await,
+            Workload::Writes => audit.audit_writes(first_height).await,
             Workload::Transfers(bank) => audit.audit_transfers(bank, first_height).await,
         }
     }
@@ -86,12 +88,33 @@ impl<'a> Audit<'a> {
         self.clients.iter().flat_map(|client| &client.acknowledged)
     }
 
+    /// Returns a final height at or below which all acknowledged operations are.
+    async fn last_height(&self) -> u64 {
+        let engine = &self.network.engine;
+        let finalized = engine.query(|judge| judge.view().lowest_final_height()).await;
+        self.acknowledged().map(|(_, height)| *height).fold(finalized, u64::max)
+    }
+
+    async fn audit_writes(&self, first_height: u64) {
+        self.read_each_node(|node| self.read_writes(node)).await;
+        let heights = first_height..=self.last_height().await;
+        if let Some(event) = find_repeated_write(self.network, &self.nodes, self.clients, heights).await {
+            self.shared.observe(event);
+        }
+    }
+
     /// Reads the acknowledged writes from a node. A node may execute a block long after its commit, so a write is lost
     /// only if none of the missing ones appears for `timeouts.settle`.
     async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, String> {
         let plan = &self.network.plan;
         let written = || self.acknowledged().map(|(write, _)| *write).collect::<Vec<_>>();
         let mut read = self.read_keys(&node, &written()).await;
+        if let Some((write, _)) = read.error {
+            if let Some(unreadable) = find_unreadable(self.shared, &node, write).await {
+                return Ok(unreadable);
+            }
+            read = self.read_keys(&node, &written()).await;
+        }
         if !read.missing.is_empty() {
             // The node may only be behind.
             let statuses = join_all(self.nodes.iter().map(|node| self.network.rpc[node].status())).await;
@@ -109,27 +132,24 @@ impl<'a> Audit<'a> {
             }
         }
         let ReadResult { missing, error } = read;
-        if let Some(error) = error.filter(|_| missing.is_empty()) {
+        if let Some((_, error)) = error.filter(|_| missing.is_empty()) {
             return Err(error);
         }
-        let lost = missing.into_iter().map(|write| self.key_and_value(write).0).collect();
+        let lost = missing
+            .into_iter()
+            .map(|write| self.shared.key_and_value(write).0)
+            .collect();
         Ok(WorkloadEvent::ReadBack { node, lost })
-    }
-
-    fn key_and_value(&self, write: Operation) -> (String, String) {
-        let text = self.shared.write_text(write);
-        let (key, value) = text.split_once('=').expect("a write has the form KEY=VALUE");
-        (key.to_owned(), value.to_owned())
     }
 
     /// Reads the keys of `writes` from a node. Leaves the remaining keys unread after several errors.
     async fn read_keys(&self, node: &NodeName, mut writes: &[Operation]) -> ReadResult {
         let read = |write| async move {
-            let (key, value) = self.key_and_value(write);
+            let (key, value) = self.shared.key_and_value(write);
             let found = poll_until(LOOKUP_TIMEOUT, || self.network.rpc[node].read_key(&key)).await;
             found
                 .map(|found| (found != value).then_some(write))
-                .map_err(|error| error.to_string())
+                .map_err(|error| (write, error.to_string()))
         };
         let mut size = BatchSize::up_to(CONCURRENT_READS);
         let (mut missing, mut errors) = (Vec::new(), Vec::new());
@@ -163,12 +183,7 @@ impl<'a> Audit<'a> {
     }
 
     async fn audit_transfers(&self, bank: &dyn Bank, first_height: u64) {
-        let finalized = self
-            .network
-            .engine
-            .query(|judge| judge.view().lowest_final_height())
-            .await;
-        let height = self.acknowledged().map(|(_, height)| *height).fold(finalized, u64::max);
+        let height = self.last_height().await;
         let mut reason = "no node is running".to_owned();
         // A node may have pruned blocks or their results.
         for node in &self.nodes {
@@ -223,9 +238,18 @@ impl<'a> Audit<'a> {
             };
             let sender = sender(&self.shared.load, client.number);
             let read = || bank.read_balances(&self.network.plan, &sender, &self.network.rpc[&node], height);
-            let after = poll_until(LOOKUP_TIMEOUT, read)
-                .await
-                .map_err(|error| error.to_string())?;
+            let after = match poll_until(LOOKUP_TIMEOUT, read).await {
+                Ok(after) => after,
+                // The node may have pruned the state at this height, so only its current state shows a loss.
+                Err(error) => {
+                    let transfer = Operation {
+                        client: client.number,
+                        ..FIRST_OPERATION
+                    };
+                    let unreadable = find_unreadable(self.shared, &node, transfer).await;
+                    return unreadable.ok_or_else(|| error.to_string());
+                }
+            };
             changes.push(BalanceChange {
                 client: client.number,
                 spent: subtract(before.sender, after.sender),

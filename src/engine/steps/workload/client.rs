@@ -65,9 +65,15 @@ impl Shared {
     }
 
     /// Returns the transaction of a write, as `KEY=VALUE`.
-    pub(super) fn write_text(&self, write: Operation) -> String {
+    fn write_text(&self, write: Operation) -> String {
         let number = write.number * SENDERS + write.client;
         String::from_utf8_lossy(&load_tx(&self.network.plan, &self.load.id, number, self.load.size)).into_owned()
+    }
+
+    pub(super) fn key_and_value(&self, write: Operation) -> (String, String) {
+        let text = self.write_text(write);
+        let (key, value) = text.split_once('=').expect("a write has the form KEY=VALUE");
+        (key.to_owned(), value.to_owned())
     }
 }
 
@@ -86,6 +92,8 @@ pub(super) struct Client {
     /// The height at or above which an operation must still succeed, in a final block or not. An operation that is
     /// committed on sending always counts.
     pub(super) awaited_height: Option<u64>,
+    /// The hashes of the writes that a node has accepted. Each write is sent once.
+    pub(super) accepted_writes: Vec<String>,
     /// All transfers that the client has signed: two for each nonce.
     pub(super) transfers: Vec<(Operation, SignedTransfer)>,
     /// The balances of the sender and the recipient before the first transfer.
@@ -335,6 +343,9 @@ impl Client {
             Err(error) if error.to_failure().0.is_infrastructure() => self.error = Some(error.clone()),
             Err(error) => self.rejection = Some(format!("{node}: {error}")),
             Ok(_) => self.was_accepted = true,
+        }
+        if let (Ok(hash), Workload::Writes) = (&result, shared.workload) {
+            self.accepted_writes.push(hash.clone());
         }
         result.ok()
     }
