@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use trialnet_model::error::InfraCode;
+use trialnet_model::files::find_project_root;
 
 use crate::api::ControlError;
 use crate::client::{NOTHING_RUNS, RunHandle, describe, describe_runs};
@@ -48,11 +49,5 @@ async fn find_start_directory(run: &RunHandle) -> PathBuf {
 /// Returns whether `directory` belongs to the project of the current directory.
 #[must_use]
 pub fn is_in_current_project(directory: &Path) -> bool {
-    find_root(directory) == find_root(&std::env::current_dir().unwrap_or_default())
-}
-
-/// Returns the root of the project that `directory` belongs to: that of its Git repository, or else itself.
-fn find_root(directory: &Path) -> &Path {
-    let repository = directory.ancestors().find(|ancestor| ancestor.join(".git").exists());
-    repository.unwrap_or(directory)
+    find_project_root(directory) == find_project_root(&std::env::current_dir().unwrap_or_default())
 }

@@ -173,9 +173,10 @@ pub(super) async fn find_with_value(args: &[String]) -> Result<(RunHandle, &str)
 /// Starts a detached run without steps, and returns when its network is ready.
 pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let ui = context.ui;
-    let loaded = args
+    let mut loaded = args
         .load
         .load_for_session(&args.file, args.backend.into(), args.seed, ui)?;
+    loaded.text = trialnet_scenario::with_origin(&loaded.text, &args.file);
     let validation = trialnet_run::validation_options(loaded.plan.backend(), Some(loaded.plan.seed()));
     let mut session = to_session(&loaded, &args.prepare, &validation).map_err(|errors| reject_scenario(&errors, ui))?;
     if loaded

@@ -44,6 +44,7 @@ pub(super) fn is_unchanged(status: &Status, session: &LoadedScenario, args: &UpA
     let settings = |text: &str| {
         let mut document: Document = text.parse().ok()?;
         document.set_seed(0);
+        document.remove(&["origin"]);
         for plan in session.plan.networks().iter().filter(|_| args.state.is_some()) {
             document.remove(&network_path(plan, &["data"]));
         }
