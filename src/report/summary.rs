@@ -715,7 +715,7 @@ mod tests {
                  [[steps]]\nwait = '1s'\n[[steps]]\nid = 'two'\nkill = {{ nodes = ['v-0', 'v-1'], for = '30s' }}\n\
                  [[steps]]\n{after_kill}\n"
             );
-            let paths = (Path::new("a"), Path::new("b"));
+            let paths = ("a", Path::new("b"));
             let lines = render(&sample::passed(), &load_plan(&text), paths, &Quotes::default(), BRIEF);
             lines
                 .concat()

@@ -78,12 +78,13 @@ pub(super) async fn run_once(
 ) -> Result<RunResult> {
     let QueuedRun {
         selected,
-        mut loaded,
+        loaded,
         retried,
         ..
     } = queued;
     let name = selected.label();
     let file = PathBuf::from(selected.identity.file);
+    let mut loaded = trialnet_run::reload_saved_states(loaded);
     loaded.text = with_origin(&with_seed(&loaded.text, loaded.plan.seed()), &file);
     let mut shown_plan = secrets::mask_plan(&loaded.plan);
     for network in shown_plan.networks_mut() {
