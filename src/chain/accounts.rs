@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::plan::secrets;
-use trialnet_template::Variables;
+use trialnet_template::{Variables, secret};
 
 use crate::adapter::Chain;
 use crate::error::ChainError;
@@ -100,7 +100,7 @@ pub fn ethereum_address(plan: &Plan, name: &str) -> [u8; 20] {
 
 /// Returns the template variable `accounts`: a list of tables with the strings `name`, `balance`, `address`,
 /// `mnemonic`, `private_key` (32 bytes in hex) and `public_key` (33 bytes in hex). The last three are empty for an
-/// account that is only an address, and one with a secret mnemonic lacks `private_key`. The address has Ethereum's
+/// account that is only an address, and one whose mnemonic has `secret = true` lacks `private_key`. The address has Ethereum's
 /// format, unless the chain has its own.
 #[must_use]
 pub fn describe_accounts(chain: &dyn Chain, plan: &Plan) -> Value {
@@ -143,17 +143,29 @@ fn describe_key(plan: &Plan, name: &str) -> Value {
         "mnemonic": words,
         "public_key": hex::encode(key.compressed_point()),
     });
-    // The key of a secret mnemonic would appear unmasked wherever it is used.
-    if source_of(plan, name).is_none() || !is_secret(&words) {
-        table["private_key"] = key.private().into();
+    // With `secret = true`, no template has the words, and none has their key.
+    if secrets::referenced_variables(&words).next().is_some() {
+        return table;
     }
+    if source_of(plan, name).is_some() && secrets::current().occur_in(words.as_bytes()) {
+        let label = format!("accounts.{}.private_key", name.trim_prefix(DECLARED));
+        secrets::add(&label, &key.private());
+    }
+    table["private_key"] = key.private().into();
     table
 }
 
-fn is_secret(words: &str) -> bool {
-    secrets::referenced_variables(&secrets::current().mask_str(words))
-        .next()
-        .is_some()
+/// Marks the mnemonic and the private key of an account, or of each in a list, as secret values of templates.
+pub(crate) fn mark_keys(mut account: Value) -> Value {
+    if let Value::Array(accounts) = account {
+        return accounts.into_iter().map(mark_keys).collect();
+    }
+    for field in ["mnemonic", "private_key"] {
+        if let Some(value) = account.get_mut(field) {
+            *value = secret(value.take());
+        }
+    }
+    account
 }
 
 /// Renders the configuration keys that refer to `accounts`, with the addresses that they have in this run. `plan` must

@@ -17,8 +17,10 @@ use serde_json::json;
 use trialnet_model::definition::spec::{Addresses, Component, Content, File, NodeSpec, Program, SOCKETS, WritePolicy};
 use trialnet_model::definition::{self, Definition, FileSource, Handshake};
 use trialnet_model::fault::link::Handshakes;
+use trialnet_model::plan::command::CommandLine;
+use trialnet_model::plan::secrets;
 use trialnet_model::{Network, Node, Plan, Resources, Start};
-use trialnet_template::{OMIT, PLACEHOLDER, TemplateError, Variables};
+use trialnet_template::{OMIT, PLACEHOLDER, TemplateError, Variables, track_exposure};
 
 pub use self::jobs::{job_at_version, job_variables, next_jobs, placeholder_outputs};
 pub use self::objects::RenderedGroup;
@@ -223,17 +225,35 @@ pub(crate) fn render_component(
         write: WritePolicy::Absent,
         ..file(name, "")
     });
-    Ok(Component {
+    let mut rendered = Component {
         name: component.name.clone(),
         program,
         version: component.version.clone(),
-        args: variables.render_args(&component.args)?,
-        env: render_env(&component.env, variables)?,
+        args: Vec::new(),
+        env: BTreeMap::new(),
+        has_secret: false,
         ports: component.ports.keys().cloned().collect(),
         files: socket.collect(),
         user: component.executable.user,
         resources: resources.clone(),
-    })
+    };
+    extend_command(&mut rendered, &component.args, &component.env, variables)?;
+    Ok(rendered)
+}
+
+/// Renders further arguments and environment variables of a component, and notes whether they hold a secret.
+fn extend_command(
+    component: &mut Component,
+    args: &CommandLine,
+    env: &BTreeMap<String, String>,
+    variables: &Variables,
+) -> Result<(), TemplateError> {
+    let ((args, env), exposure) = track_exposure(|| (variables.render_args(args), render_env(env, variables)));
+    let (args, env) = (args?, env?);
+    component.has_secret |= exposure.has_secret || has_masked_parameter(args.iter().chain(env.values()));
+    component.args.extend(args);
+    component.env.extend(env);
+    Ok(())
 }
 
 fn render_env(
@@ -261,23 +281,30 @@ fn file(path: &str, content: impl Into<Content>) -> File {
 /// The words that mark a file as secret if its path contains one.
 const SECRET_NAMES: [&str; 5] = ["key", "secret", "jwt", "mnemonic", "password"];
 
-/// Returns the files with these paths in the home directory. A file is secret if it is copied from the host, if its
-/// template is a private file or mentions `private` or `mnemonic`, or if its path suggests a secret. It is left out if
-/// its template renders as `omit`.
+/// Returns whether one of `texts` has the value of a masked parameter.
+fn has_masked_parameter<'a>(texts: impl IntoIterator<Item = &'a String>) -> bool {
+    let parameters = secrets::current().parameters();
+    texts.into_iter().any(|text| parameters.occur_in(text.as_bytes()))
+}
+
+/// Returns the files with these paths in the home directory. A file is secret if its content derives from a generated
+/// key, the output of a job or a masked parameter. Trialnet cannot know the origin of the user's own keys, so a file is
+/// also secret if it is copied from the host, if its template is a private file, or if its path or its content names a
+/// key. A file is left out if its template renders as `omit`.
 pub fn render_files(sources: &BTreeMap<String, FileSource>, variables: &Variables) -> Result<Vec<File>, TemplateError> {
     let mut files = Vec::new();
     for (path, source) in sources {
         match source {
             FileSource::Template(template) => {
-                let text = template.read().map_err(TemplateError::new)?;
-                let content = variables.render(text)?;
+                let (content, exposure) = track_exposure(|| variables.render_text(template));
+                let content = content?;
                 if content.trim() == OMIT {
                     continue;
                 }
                 let has_secret_name = SECRET_NAMES.iter().any(|word| path.contains(word));
-                let reads_secret = text.contains("private") || text.contains("mnemonic");
+                let has_own_key = template.is_private() || has_secret_name || secrets::has_private_key(&content);
                 files.push(File {
-                    secret: template.is_private() || reads_secret || has_secret_name,
+                    secret: exposure.has_secret || has_own_key || has_masked_parameter([&content]),
                     ..file(path, content)
                 });
             }

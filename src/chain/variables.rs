@@ -10,12 +10,12 @@ use trialnet_model::definition::spec::{Addresses, JobOutput, NodeAddresses};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::plan::service::Service;
 use trialnet_model::{Capability, Node, Plan};
-use trialnet_template::{PLACEHOLDER, SharedValue, TemplateError, Variables, tls};
+use trialnet_template::{PLACEHOLDER, SharedValue, TemplateError, Variables, secret, tls, track_exposure};
 
-use crate::accounts::{describe_accounts, describe_operator};
+use crate::accounts::{describe_accounts, describe_operator, mark_keys};
 use crate::adapter::layout::{HOME, RPC};
 use crate::adapter::{Chain, ChainVariables};
-use crate::keys::{Key, Purpose, secp256k1, secret};
+use crate::keys::{self, Key, Purpose, secp256k1};
 use crate::network::{NETWORK_ID, chain_id, network_id};
 
 /// The template variables of a network and of each of its nodes.
@@ -65,20 +65,19 @@ impl<'a> NetworkVariables<'a> {
             add_addresses(&mut table, addresses.nodes.get(name));
             (name, table)
         });
-        let private_seed = secret(plan.key_seed(), Purpose::Account, "variable private_seed");
-        let certificate = tls::describe_certificate(addresses, |name| secret(plan.key_seed(), Purpose::Node, name));
+        let private_seed = keys::secret(plan.key_seed(), Purpose::Account, "variable private_seed");
         let mut shared = Variables::default()
             .with("services", &services.collect())
             .with("chain_id", &chain_id(plan).into())
             .with(NETWORK_ID, &network_id(plan).into())
-            .with("accounts", &describe_accounts(chain, plan))
+            .with("accounts", &mark_keys(describe_accounts(chain, plan)))
             .with("params", &json!(plan.params))
             .with("seed", &plan.seed.into())
-            .with("private_seed", &hex::encode(private_seed).into())
+            .with("private_seed", &secret(hex::encode(private_seed)))
             .with("genesis_time", &(addresses.time + delay.div_ceil(1000)).into())
             .with("block_time_ms", &plan.network.block_time.0.into())
             .with("config", &describe_config(chain, plan, &BTreeMap::new()))
-            .with("tls", &certificate)
+            .with("tls", &describe_tls(plan, addresses))
             .with("jobs", &Json::Object(jobs.remove("").unwrap_or_default()))
             .with_all(&chain.plan_variables(plan));
         if let Some(server) = addresses.nodes.get(Service::GENESIS_SERVER) {
@@ -96,7 +95,7 @@ impl<'a> NetworkVariables<'a> {
             let mut table = describe_node(plan, node, addresses.nodes.get(&node.name));
             table["index"] = index.into();
             if let Some(operator) = describe_operator(chain, plan, &node.name) {
-                table["operator"] = operator;
+                table["operator"] = mark_keys(operator);
             }
             table["jobs"] = Json::Object(jobs.remove(node.name.as_str()).unwrap_or_default());
             table["config"] = describe_config(chain, plan, &node.config);
@@ -172,16 +171,22 @@ impl<'a> NetworkVariables<'a> {
     }
 }
 
-/// Returns the output of a job as an element of the variable `jobs`.
+fn describe_tls(plan: &Plan, addresses: &Addresses) -> Json {
+    let mut table = tls::describe_certificate(addresses, |name| keys::secret(plan.key_seed(), Purpose::Node, name));
+    table["private_key"] = secret(table["private_key"].take());
+    table
+}
+
+/// Returns the output of a job as an element of the variable `jobs`. Any of it can be a key that the job has generated.
 fn describe_output(output: &JobOutput) -> Json {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     let files: BTreeMap<_, _> = output
         .files
         .iter()
-        .map(|(path, bytes)| (path, String::from_utf8_lossy(bytes)))
+        .map(|(path, bytes)| (path, secret(String::from_utf8_lossy(bytes))))
         .collect();
-    json!({ "stdout": stdout.trim(), "stderr": stderr.trim(), "files": files })
+    json!({ "stdout": secret(stdout.trim()), "stderr": secret(stderr.trim()), "files": files })
 }
 
 /// Returns the variable `config` of a node with these keys of its `own`. Keys that are yet to be detected have a
@@ -200,7 +205,7 @@ fn describe_config(chain: &dyn Chain, plan: &Plan, own: &BTreeMap<String, Json>)
 
 fn describe_ed25519_key(plan: &Plan, purpose: Purpose, owner: &str) -> Json {
     let key = Key::derive(plan.key_seed(), purpose, owner);
-    json!({ "private": key.private_base64(), "public": key.validator().public, "id": key.id() })
+    json!({ "private": secret(key.private_base64()), "public": key.validator().public, "id": key.id() })
 }
 
 fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> Json {
@@ -215,7 +220,7 @@ fn describe_node(plan: &Plan, node: &Node, reserved: Option<&NodeAddresses>) -> 
         "keys": {
             "consensus": describe_ed25519_key(plan, Purpose::Validator, node.key_owner()),
             "ed25519": describe_ed25519_key(plan, Purpose::Node, &node.name),
-            "secp256k1": { "private": node_key.private(), "public": node_key.public() },
+            "secp256k1": { "private": secret(node_key.private()), "public": node_key.public() },
             "libp2p": libp2p::describe_identity(plan.key_seed(), &node.name),
         },
     });
@@ -263,7 +268,10 @@ fn add_vars(
         let before = pending.len();
         let mut errors = BTreeMap::new();
         for name in &pending {
-            match variables.clone().with("node", node).render(&templates[*name]) {
+            let (rendered, exposure) =
+                track_exposure(|| variables.clone().with("node", node).render(&templates[*name]));
+            match rendered {
+                Ok(text) if exposure.has_secret => node["vars"][name.as_str()] = secret(text.trim()),
                 Ok(text) => node["vars"][name.as_str()] = text.trim().into(),
                 Err(error) => {
                     errors.insert((*name).clone(), error);

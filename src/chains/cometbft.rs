@@ -443,10 +443,11 @@ pub(crate) fn core_variables(
     let key_file = files
         .consensus_key(owner)?
         .or_else(|| consensus_key::key_file(plan, owner));
+    let key_file = trialnet_template::secret(key_file.unwrap_or_default());
+    let node_key_file = trialnet_template::secret(files.node_key(&node.name)?.unwrap_or_default());
     Ok(json!({
         "settings": all_settings, "seeds": seeds, "discovered": discovered, "has_own_key": has_own_key(plan, node),
-        "key_file": key_file.unwrap_or_default(), "node_key_file": files.node_key(&node.name)?.unwrap_or_default(),
-        "core_defaults": "",
+        "key_file": key_file, "node_key_file": node_key_file, "core_defaults": "",
     }))
 }
 

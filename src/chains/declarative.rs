@@ -10,6 +10,7 @@ use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::{Load, Network, Plan, Version};
 use trialnet_rpc::{BatchFuture, Connection, NodeClient, QueryClient, Rpc, RpcFuture};
+use trialnet_template::Templates;
 
 use crate::ethereum;
 use crate::kvstore::Kvstore;
@@ -63,7 +64,7 @@ impl Chain for Declarative {
     fn plan_variables(&self, plan: &Plan) -> Value {
         // Only on demand, because a load has many senders whose keys must be derived.
         match &plan.network.definition {
-            Some(definition) if definition.mentions(GENESIS_ALLOC) => {
+            Some(definition) if Templates::of_definition(definition).read(GENESIS_ALLOC) => {
                 json!({ GENESIS_ALLOC: ethereum::genesis_alloc(plan) })
             }
             _ => Value::Null,

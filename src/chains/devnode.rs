@@ -153,7 +153,7 @@ fn node_variables(plan: &Plan, node: &Node) -> Result<Value, ChainError> {
     let version = plan.versions.get(&node.version);
     let reported = version.and_then(|version| version.reported_version.as_ref());
     Ok(json!({
-        "key_seed": Key::derive(plan.key_seed(), Purpose::Validator, &node.name).seed_base64(),
+        "key_seed": trialnet_template::secret(Key::derive(plan.key_seed(), Purpose::Validator, &node.name).seed_base64()),
         "reported_version": reported.unwrap_or(&node.version),
         "settings": settings,
     }))

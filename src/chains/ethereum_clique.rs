@@ -293,7 +293,7 @@ fn node_variables(plan: &Plan, node: &Node, sealers: &[[u8; 20]]) -> Result<Valu
     } else {
         None
     };
-    Ok(json!({ "settings": settings, "account": key.address(), "keystore": keystore }))
+    Ok(json!({ "settings": settings, "account": key.address(), "keystore": trialnet_template::secret(keystore) }))
 }
 
 #[cfg(test)]

@@ -154,7 +154,7 @@ pub struct Account {
     /// address.
     #[serde(default)]
     pub mnemonic: String,
-    /// The secp256k1 private key: 32 bytes in hex. Empty if the mnemonic is a secret.
+    /// The secp256k1 private key: 32 bytes in hex. Empty if the mnemonic is a parameter with `secret = true`.
     #[serde(default)]
     pub private_key: String,
     /// The compressed public key: 33 bytes in hex.
@@ -180,6 +180,9 @@ pub struct StepRequest {
     /// The step's ID, unless it sets one. Default for a fault: its keyword and a number, such as `kill-1`.
     pub id: Option<String>,
 }
+
+/// Values that the run masks from now on, by the name that it shows in their place.
+pub type Credentials = BTreeMap<String, String>;
 
 /// The state of a step when the run responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -373,6 +376,7 @@ pub fn schema() -> Value {
         "GET /v1/accounts": get::<Vec<Account>>(types),
         "GET /v1/env": get::<BTreeMap<String, String>>(types),
         "GET /v1/events": get::<RunEvent>(types),
+        "POST /v1/secrets": post::<Credentials, Object>(types),
         "POST /v1/steps": post::<StepRequest, StepResult>(types),
         "POST /v1/heal": post::<HealRequest, HealResult>(types),
         "POST /v1/exec": post::<ExecRequest, ExecResult>(types),

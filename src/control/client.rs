@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use trialnet_agent::registry;
 use trialnet_model::error::{Context as _, InfraCode};
+use trialnet_model::plan::secrets;
 use trialnet_model::{env, json};
 use trialnet_tasks::join_all;
 
@@ -194,6 +195,11 @@ impl RunHandle {
     }
 
     async fn post<T: DeserializeOwned>(&self, route: &str, body: &impl Serialize) -> Result<T, ControlError> {
+        // The run knows only the environment in which it was started.
+        let credentials = secrets::current().found_in(&serde_json::to_string(body).unwrap_or_default());
+        if !credentials.is_empty() {
+            send(self.http.post(url("secrets")).json(&credentials)).await?;
+        }
         read_json(self.http.post(url(route)).json(body)).await
     }
 }

@@ -17,6 +17,7 @@ use axum::serve::IncomingStream;
 use futures::stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tokio::net::unix::UCred;
 use tokio::sync::broadcast::error::RecvError;
@@ -27,7 +28,7 @@ use trialnet_model::record::json_line;
 use trialnet_report::exit;
 use trialnet_tasks as tasks;
 
-use crate::api::ControlError;
+use crate::api::{ControlError, StepRequest, StepSource};
 use crate::live_run::{LiveRun, Sender};
 
 /// How long the clients get to read their last responses after the run.
@@ -128,7 +129,15 @@ async fn route(
         ("GET", "/v1/accounts") => respond(run.accounts()),
         ("GET", "/v1/env") => respond(run.started_networks().env()),
         ("GET", "/v1/events") => stream_events(run),
-        ("POST", "/v1/steps") => respond_masked(run.run_step(parse(&body)?, sender).await?),
+        ("POST", "/v1/secrets") => {
+            secrets::add_sent(&parse(&body)?);
+            respond(json!({}))
+        }
+        ("POST", "/v1/steps") => {
+            let request: StepRequest = parse(&body)?;
+            secrets::add_step(&to_json(&request.step));
+            respond_masked(run.run_step(request, sender).await?)
+        }
         ("POST", "/v1/heal") => respond_masked(run.heal(parse(&body)?, sender).await?),
         ("POST", "/v1/exec") => respond_masked(run.started_networks().exec(parse(&body)?).await?),
         ("POST", "/v1/finish") => respond_masked(run.finish(parse(&body)?).await),
@@ -147,6 +156,14 @@ async fn route(
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ControlError> {
     let body = if body.is_empty() { b"{}" } else { body };
     Ok(serde_json::from_slice(body).context(InfraCode::InvalidRequest, "the request's body is invalid")?)
+}
+
+/// Returns the keys of a step, or its text if that is not TOML.
+fn to_json(step: &StepSource) -> Value {
+    match step {
+        StepSource::Toml(text) => toml::from_str(text).unwrap_or_else(|_| json!(text)),
+        StepSource::Json(keys) => json!(keys),
+    }
 }
 
 fn respond(value: impl Serialize) -> Response {

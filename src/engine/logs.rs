@@ -82,11 +82,23 @@ impl Search {
                 source.patterns.push(pattern.clone());
                 added.push(Source {
                     patterns: vec![pattern.clone()],
+                    secrets: secrets_to_unmask(),
                     ..source.clone()
                 });
             }
         }
         added
+    }
+}
+
+/// Returns the secrets that a new search restores in the logs. A sent step can bring further ones.
+fn secrets_to_unmask() -> Secrets {
+    let secrets = secrets::current();
+    // Unmasking needs whole lines, and no pattern is about a credential that the scenario does not use.
+    if secrets.has_parameters() {
+        secrets
+    } else {
+        Secrets::default()
     }
 }
 
@@ -139,11 +151,7 @@ impl Logs {
     ) -> Self {
         let fatal = chain.definition(&plan.network).fatal_log_patterns;
         let fatal: BTreeSet<LogPattern> = fatal.into_iter().map(LogPattern::Contains).collect();
-        // Unmasking needs whole lines, and no pattern is about a credential that the scenario does not use.
-        let mut secrets = secrets::current();
-        if !secrets.has_parameters() {
-            secrets = Secrets::default();
-        }
+        let secrets = secrets_to_unmask();
         let mut search = Search::default();
         for spec in specs {
             search.sources.extend(spec.components.iter().map(|component| Source {
@@ -210,6 +218,7 @@ impl Logs {
         sources.retain(|source| nodes.contains(&source.node));
         for source in &mut sources {
             source.patterns = vec![pattern.clone()];
+            source.secrets = secrets_to_unmask();
         }
         let (sender, mut matches) = tokio::sync::mpsc::unbounded_channel();
         let stop = self.stop.child_token();

@@ -19,6 +19,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::inputs::Difference;
 use trialnet_model::plan::overrides::ProcessSettings;
+use trialnet_model::plan::secrets::saved::restore_outputs;
 use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{Query, Record};
@@ -188,7 +189,7 @@ pub(crate) async fn prepare(
         saved.check_unchanged(plan).context(InfraCode::SavedState, failure)?;
         addresses.time = saved.time;
     }
-    let outputs = run_jobs(plan, chain, deployer, &addresses, saved.outputs).await?;
+    let outputs = run_jobs(plan, chain, deployer, &addresses, restore_outputs(saved.outputs)).await?;
     let versions = BinaryVersions::default();
     let questions = Questions {
         plan,
@@ -294,6 +295,7 @@ async fn prepare_existing_nodes(
             version: node.version.clone(),
             args: Vec::new(),
             env: BTreeMap::new(),
+            has_secret: false,
             ports: vec![RPC.to_owned()],
             files: Vec::new(),
             user: None,

@@ -54,35 +54,3 @@ pub(crate) fn describe_tx(hash: &str, tx: &Committed, details: Option<TxDetails>
     }
     result
 }
-
-/// Returns whether the JSON `text` of a step has a template that reads the result of the step `id`.
-pub(crate) fn reads_result(text: &str, id: &str) -> bool {
-    text.match_indices("steps").any(|(at, word)| {
-        let after = text[at + word.len()..].trim_start_matches(['.', '[', '\\', '"', '\'', ' ']);
-        let rest = after.strip_prefix(id);
-        rest.is_some_and(|rest| !rest.starts_with(|char: char| char.is_alphanumeric() || "-_".contains(char)))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_each_notation_of_a_result_and_no_other_step() {
-        for template in [
-            "{{ steps.pay.hash }}",
-            "{{ steps['pay'] }}",
-            "{{ steps[\"pay\"].height }}",
-        ] {
-            assert!(reads_result(&json!([template]).to_string(), "pay"), "{template}");
-        }
-        for template in [
-            "{{ steps.payout.hash }}",
-            "{{ steps['pay-2'] }}",
-            "pay {{ steps.other }}",
-        ] {
-            assert!(!reads_result(&json!([template]).to_string(), "pay"), "{template}");
-        }
-    }
-}

@@ -18,6 +18,7 @@ use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::files::archive::Selection;
 use trialnet_model::files::progress::Progress;
 use trialnet_model::plan::data::DataDirectory;
+use trialnet_model::plan::secrets::saved;
 use trialnet_model::stored::Versioned;
 use trialnet_state::{
     MANIFEST, Manifest, SavedFiles, find_rendered_genesis, hash_copied_genesis, identify_accounts, saved_paths,
@@ -47,12 +48,12 @@ pub(crate) fn describe_setup(network: &Network, is_saved: impl Fn(&str) -> bool)
         versions: BTreeMap::new(),
         key_secret: plan.key_secret?.0,
         time: inputs.addresses().time,
-        outputs: inputs.outputs.clone(),
+        outputs: saved::mask_outputs(&inputs.outputs),
         genesis_digest: hash_copied_genesis(&plan, specs),
         genesis: find_rendered_genesis(&plan, specs).map(str::to_owned),
         accounts: identify_accounts(&plan.network),
         digest: String::new(),
-        plan,
+        plan: saved::mask_plan(&plan, |key| network.chain.configuration().is_in_genesis(key)),
     })
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod workers;
 mod files;
 mod manifest;
 pub(crate) mod network_policy;
+mod parameters;
 pub(crate) mod patch;
 pub(crate) mod pod;
 pub(crate) mod relay;

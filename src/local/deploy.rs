@@ -11,6 +11,7 @@ use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use trialnet_agent::wire::Helper;
 use trialnet_engine::backend::{BoxFuture, Deployer, NodeOps, Teardown};
+use trialnet_model::Plan;
 use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, Port, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
@@ -107,6 +108,11 @@ impl Deployer for Local {
 
     fn runs_in_state_dir(&self) -> bool {
         !self.shared.options.lasting_homes.is_empty()
+    }
+
+    fn prepare_sent_step<'a>(&'a self, _: &'a Plan, _: &'a Plan) -> BoxFuture<'a, Result<(), InfraError>> {
+        // The step may have brought a credential.
+        Box::pin(self.command(LocalRequest::Mask(secrets::current())))
     }
 
     fn reserve<'a>(

@@ -138,6 +138,7 @@ mod tests {
                 ports: Vec::new(),
                 files,
                 user: None,
+                has_secret: false,
                 resources: trialnet_model::Resources::default(),
             }],
             volumes: vec!["data".to_owned()],

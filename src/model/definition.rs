@@ -123,21 +123,6 @@ impl Definition {
             .filter(move |(_, operation)| operation.kind == kind)
     }
 
-    /// Returns whether any template of the definition mentions the variable `name`.
-    #[must_use]
-    pub fn mentions(&self, name: &str) -> bool {
-        // The JSON has only references to the templates that are files on the host.
-        let of_jobs = self.jobs.iter().flat_map(|job| job.files.values());
-        for source in self.files.values().chain(of_jobs) {
-            if let FileSource::Template(template) = source
-                && template.read().is_ok_and(|text| text.contains(name))
-            {
-                return true;
-            }
-        }
-        serde_json::json!(self).to_string().contains(name)
-    }
-
     /// Returns the ports of all components, each with its name.
     pub fn ports(&self) -> impl Iterator<Item = (&String, &Port)> {
         self.components.iter().flat_map(|component| &component.ports)

@@ -88,7 +88,7 @@ impl Launch {
         let run = run_id();
         let path = choose_run_dir(&options, &plan, &run)?;
         let stored_plan = secrets::mask_plan(&plan);
-        let stored_text = secrets::current().mask_str(&loaded.text).into_owned();
+        let stored_text = secrets::current().mask_toml(&loaded.text).into_owned();
         let outer = if plan.is_combined() {
             Some(RunDir::create_combined(&path, &stored_plan, &stored_text)?)
         } else {

@@ -4,8 +4,11 @@ pub mod bech32;
 pub mod tls;
 
 mod bytes;
+mod exposure;
 mod limits;
 mod operation;
+mod syntax;
+mod templates;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,7 +24,9 @@ use trialnet_model::plan::command::{CommandLine, ExecOutput};
 
 use self::bech32::bech32_address;
 use self::bytes::invalid;
+pub use self::exposure::{Exposure, secret, track_exposure};
 pub use self::limits::remember_refusals;
+pub use self::templates::Templates;
 
 /// The most segments in a dotted key. Documents are serialized and dropped recursively, so their depth needs a bound.
 pub const MAX_SEGMENTS: usize = 32;
@@ -128,7 +133,7 @@ impl Variables {
     /// Returns the value of a variable; `null` if there is none with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Json {
-        serde_json::json!(self.0.get(name))
+        serde_json::json!(self.0.get(name).map(exposure::read))
     }
 
     /// Returns these variables with `node`: the element of `nodes` that has this name, if any.
@@ -322,7 +327,10 @@ impl Variables {
         READ_PLACEHOLDER.set(false);
         let mut output = limits::Output::new(max_output);
         let compiled = environment.template_from_str(&guarded);
-        let rendered = compiled.and_then(|compiled| compiled.render_captured_to(self.context(), &mut output).map(drop));
+        let context = self.context();
+        let rendered = exposure::observe(template, &context, || {
+            compiled?.render_captured_to(context.clone(), &mut output).map(drop)
+        });
         let Err(error) = rendered else {
             return Ok(output.into_text());
         };
@@ -509,6 +517,7 @@ fn from_json(json: &Json) -> Value {
         },
         Json::String(text) => Value::from(text),
         Json::Array(list) => Value::from_object(List(list.iter().map(from_json).collect())),
+        Json::Object(_) if let Some(secret) = exposure::from_marked(json) => secret,
         Json::Object(table) => {
             let entries = table.iter().map(|(key, value)| (key.clone(), from_json(value)));
             Value::from_object(Table(entries.collect()))
@@ -538,7 +547,11 @@ impl Table {
 impl Object for Table {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?;
-        let value = self.0.get(name).or_else(|| self.find_placeholder(name)).cloned();
+        let value = self
+            .0
+            .get(name)
+            .or_else(|| self.find_placeholder(name))
+            .map(exposure::read);
         match &value {
             Some(value) if value.as_str() == Some(PLACEHOLDER) => READ_PLACEHOLDER.set(true),
             Some(_) => {}
@@ -550,7 +563,12 @@ impl Object for Table {
     }
 
     fn enumerate(self: &Arc<Self>) -> Enumerator {
+        exposure::list(self);
         Enumerator::Values(self.0.keys().map(Value::from).collect())
+    }
+
+    fn enumerator_len(self: &Arc<Self>) -> Option<usize> {
+        Some(self.0.len())
     }
 }
 

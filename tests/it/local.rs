@@ -102,6 +102,7 @@ fn component(args: Vec<String>) -> Component {
         ports: vec!["p2p".to_owned()],
         files: Vec::new(),
         user: None,
+        has_secret: false,
         resources: trialnet_model::Resources::default(),
     }
 }

@@ -11,12 +11,22 @@ use serde_json::Value;
 
 use crate::support;
 
-/// The environment of trialnet: a secret parameter, a parameter that is only named like one, and no parameter.
-const VARIABLES: [(&str, &str); 3] = [
+/// The environment of trialnet: a secret parameter, a parameter that is only named like one, no parameter, a
+/// mnemonic, and a secret parameter that no pod's own process uses.
+const VARIABLES: [(&str, &str); 5] = [
     ("API_TOKEN", "to\\en+/Zq8LmN3vX7pR"),
     ("DB_PASSWORD", "pa\"ss&<H4kTy6wB9cJd"),
     ("DEPLOY_TOKEN", "deploy-U2sFe5gA1hVn"),
+    ("WALLET", MNEMONIC),
+    ("HOST_ONLY", "host-B3wXk7uD5mQa"),
 ];
+/// A test vector of BIP-39.
+const MNEMONIC: &str = "legal winner thank year wave sausage worth useful legal winner thank yellow";
+const URL_PASSWORD: &str = "url-N8vGt2zL6yRc";
+/// The value of a variable that only the sender of a step has.
+const LATE_TOKEN: &str = "late-P5jHs9eW4fKb";
+/// A password that only the URL in a sent step has.
+const SENT_PASSWORD: &str = "sent-T7cYd3qM1gZu";
 const API_KEY: &str = "api-key-M7oPq3iK8xWz";
 const KEY_FILE: &str = "key-file-C6tRb4yD0lEj";
 
@@ -40,8 +50,16 @@ impl Project {
     /// Runs a command as in a CI job, and returns its standard output.
     #[track_caller]
     fn run(&self, arguments: &[&str], exit_code: i32) -> String {
+        self.run_with(&[], arguments, exit_code)
+    }
+
+    /// Like [`Self::run`], with further environment variables.
+    #[track_caller]
+    fn run_with(&self, env: &[(&str, &str)], arguments: &[&str], exit_code: i32) -> String {
         let mut command = (self.trialnet)(self.dir.path());
         command.args(arguments).envs(VARIABLES).env("GITHUB_ACTIONS", "true");
+        // The name of a key in a keyring, which is also a word of every scenario.
+        command.env("KEY", "validator").envs(env.iter().copied());
         let output = command.env("TRIALNET_LOG", "trialnet=trace").output().unwrap();
         let printed = String::from_utf8([&output.stdout[..], &output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(exit_code), "{arguments:?}: {printed}");
@@ -53,7 +71,7 @@ impl Project {
     /// Like [`Self::run`], for a command that loads the scenario.
     #[track_caller]
     fn load(&self, line: &str, exit_code: i32) -> String {
-        let line = format!("{line} scenario.toml --set api_key={API_KEY}");
+        let line = format!("{line} scenario.toml {}", assignments());
         self.run(&line.split(' ').collect::<Vec<_>>(), exit_code)
     }
 
@@ -78,11 +96,18 @@ impl Project {
     }
 }
 
+fn assignments() -> String {
+    format!("--set api_key={API_KEY} --set database=postgres://me:{URL_PASSWORD}@localhost/blocks")
+}
+
 /// Returns texts of which any encoding of a secret has one: its last letters, which no escape changes, in plain text,
 /// in hex, and in base64 at each offset.
 fn traces() -> Vec<String> {
     let mut traces = Vec::new();
-    for secret in VARIABLES.map(|(_, value)| value).into_iter().chain([API_KEY, KEY_FILE]) {
+    let others = [API_KEY, KEY_FILE, URL_PASSWORD, LATE_TOKEN, SENT_PASSWORD];
+    for secret in VARIABLES.map(|(_, value)| value).into_iter().chain(others) {
+        // The last word of the mnemonic is also a color of the reports.
+        let secret = secret.trim_suffix(" legal winner thank yellow");
         let end = &secret[secret.len() - 12..];
         traces.extend([end[6..].to_owned(), hex::encode(end), hex::encode_upper(end)]);
         traces.extend((0..3).map(|offset| STANDARD.encode(&end[offset..offset + 9])));
@@ -96,7 +121,7 @@ pub(crate) fn assert_no_leak(trialnet: fn(&Path) -> Command, backend: &str) {
     for command in ["validate", "plan", "plan --json"] {
         project.load(&format!("{command} --backend {backend}"), 0);
     }
-    project.load("render", 0);
+    assert!(project.load("render", 0).contains("name: validator-0"));
 
     let run = format!("run --backend {backend} --dir suite --retries 1 --markdown summary.md --verbose --json");
     let printed: Value = serde_json::from_str(&project.load(&run, 100)).unwrap();
@@ -124,9 +149,15 @@ pub(crate) fn assert_no_leak(trialnet: fn(&Path) -> Command, backend: &str) {
     let argument = format!("--{}", VARIABLES[2].1);
     project.run(&["exec", "validator-0", "--", "trialnet", &argument], 2);
     project.run(&["inject", "--json", "run = { command = 'sh -c \"env; false\"' }"], 100);
+    let step = format!("run = 'trialnet --{LATE_TOKEN} --db=https://me:{SENT_PASSWORD}@localhost'");
+    project.run_with(&[("LATE_TOKEN", LATE_TOKEN)], &["inject", &step], 100);
     project.run(&["status"], 0);
     project.run(&["status", "--json"], 0);
     project.run(&["down", "--json"], 100);
+    for stored in ["session/scenario.toml", "session/replay.toml"] {
+        let line = format!("validate {stored} --backend {backend} {}", assignments());
+        project.run(&line.split(' ').collect::<Vec<_>>(), 0);
+    }
 
     assert_eq!(project.leaks(), []);
 }
@@ -135,6 +166,110 @@ pub(crate) fn assert_no_leak(trialnet: fn(&Path) -> Command, backend: &str) {
 #[ignore = "starts node processes"]
 fn no_command_writes_or_prints_a_planted_secret() {
     assert_no_leak(support::trialnet, "local");
+}
+
+/// A scenario whose secrets reach no file of a node.
+const SAVING: &str = r#"
+params.token = { env = "DEPLOY_TOKEN" }
+params.wallet = { env = "WALLET" }
+
+[network]
+chain = "devnode"
+validators = 1
+block_time = "200ms"
+env.TOKEN = "{{ params.token }} {{ params.wallet }}"
+"#;
+
+#[test]
+#[ignore = "starts node processes"]
+fn no_saved_state_or_log_has_a_secret_of_a_parameter_or_a_sent_step() {
+    let project = Project::new(support::trialnet);
+    let write = |name: &str, rest: &str| {
+        let text = format!("{SAVING}{rest}\n{}", support::with_hang_guards(""));
+        fs::write(project.dir.path().join(name), text).unwrap();
+    };
+    let step = "[[steps]]\nexpect.progress = { blocks = 1, within = '1m' }";
+    write("save.toml", &format!("data.save = 'state.tar'\n{step}"));
+    project.run(&["run", "save.toml", "--keep", "always", "--dir", "saved"], 0);
+    assert!(project.read("saved/homes/state.json").contains("<secret:DEPLOY_TOKEN>"));
+    write("load.toml", &format!("data.from = 'state.tar'\n{step}"));
+    project.run(&["run", "load.toml", "--keep", "always", "--dir", "loaded"], 0);
+
+    let follower = "[services.follower]\nbinary = 'tail'\nargs = ['-f', '-n+1', '{{ params.file }}']";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    write(
+        "up.toml",
+        &follower.replace("{{ params.file }}", &file.path().to_string_lossy()),
+    );
+    project.run(&["up", "up.toml", "--state", "kept", "--dir", "session"], 0);
+    for step in [
+        format!(
+            "run = ['sh', '-c', 'echo got {LATE_TOKEN} >> {}']",
+            file.path().display()
+        ),
+        format!("expect.log = {{ nodes = 'follower', contains = 'got {LATE_TOKEN}', within = '1m' }}"),
+    ] {
+        project.run_with(&[("LATE_TOKEN", LATE_TOKEN)], &["inject", &step], 0);
+    }
+    project.run(&["down"], 0);
+    assert!(project.run(&["logs", "session"], 0).contains("got <secret:LATE_TOKEN>"));
+    assert_eq!(project.leaks(), []);
+
+    let plan = project.run_with(&[("LATE_TOKEN", LATE_TOKEN)], &["plan", "session/replay.toml"], 0);
+    assert!(plan.contains("<secret:LATE_TOKEN>"), "{plan}");
+}
+
+/// Returns the objects of `fixtures/secrets.toml` with further `keys` of its service, as a cluster would get them.
+fn render(keys: &str) -> Vec<Value> {
+    let project = Project::new(support::trialnet);
+    let scenario = project
+        .read("scenario.toml")
+        .replace("ready.log", &format!("{keys}\nready.log"));
+    fs::write(project.dir.path().join("scenario.toml"), scenario).unwrap();
+    // Otherwise trialnet hashes its own binary for the image tag.
+    fs::write(
+        project.dir.path().join("cluster.toml"),
+        "agent_image = 'example/trialnet:1'",
+    )
+    .unwrap();
+    serde_saphyr::from_multiple(&project.load("render --show-secrets --cluster-file cluster.toml", 0)).unwrap()
+}
+
+#[test]
+fn only_a_secret_holds_a_planted_secret_or_a_generated_key() {
+    let objects = render("env.SIGNER = 'marker-{{ nodes[0].keys.secp256k1.private | fromhex | b64encode }}'");
+    let mut traces = traces();
+    traces.extend(["marker-", "\\\"private\\\"", "<secret:DB_PASSWORD", "<secret:params"].map(str::to_owned));
+    for object in objects.iter().filter(|object| object["kind"] != "Secret") {
+        let text = object.to_string();
+        let found: Vec<_> = traces.iter().filter(|trace| text.contains(*trace)).collect();
+        assert!(found.is_empty(), "{found:?} in {text}");
+    }
+}
+
+#[test]
+fn a_pod_gets_only_the_secret_parameters_that_it_uses() {
+    let objects = render("");
+    let mut users = Vec::new();
+    for object in &objects {
+        let text = object.to_string();
+        assert!(!text.contains("envFrom") && !text.contains("HOST_ONLY"), "{text}");
+        if text.contains("secretKeyRef") {
+            users.push(object["metadata"]["name"].as_str().unwrap());
+        }
+    }
+    assert_eq!(users, ["validator-0", "printer"]);
+    for name in users {
+        let find = |kind: &str| {
+            let mut all = objects.iter();
+            all.find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
+        };
+        let container = &find("StatefulSet").unwrap()["spec"]["template"]["spec"]["containers"][0];
+        let source = &container["env"][0]["valueFrom"]["secretKeyRef"];
+        assert_eq!(container["env"][0]["name"], "TRIALNET_SECRET_API_TOKEN");
+        assert_eq!(source["name"], name);
+        assert!(find("Secret").unwrap()["data"][source["key"].as_str().unwrap()].is_string());
+    }
 }
 
 /// Returns the exit code and the output of `plan --json` for a scenario with this `parameter`.
@@ -171,4 +306,30 @@ fn a_stored_scenario_needs_its_credentials_again() {
     let (code, printed) = plan(stored, None);
     assert_eq!(code, Some(94));
     assert!(printed.contains("set the environment variable TOKEN"), "{printed}");
+}
+
+#[test]
+fn a_parameter_is_masked_if_it_gives_a_mnemonic_or_has_a_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = r#"
+        params = { head = { env = "HEAD" }, tail = { env = "TAIL" }, urls = { default = [""] } }
+        [network]
+        chain = "ethereum-clique"
+        validators = 1
+        accounts.alice = { mnemonic = "{{ params.head }} {{ params.tail }}", balance = "1ether" }
+        env.KEY = "{{ accounts.alice.private_key }}"
+    "#;
+    fs::write(dir.path().join("a.toml"), scenario).unwrap();
+    let (head, tail) = MNEMONIC.split_once(" worth ").unwrap();
+    let mut command = support::trialnet(dir.path());
+    command.env("HEAD", head).env("TAIL", format!("worth {tail}"));
+    let urls = format!("urls=['http://a', 'http://me:{URL_PASSWORD}@b']");
+    let output = command
+        .args(["plan", "a.toml", "--json", "--set", &urls])
+        .output()
+        .unwrap();
+    let plan = String::from_utf8(output.stdout).unwrap();
+    assert!(plan.contains("<secret:HEAD> <secret:TAIL>"), "{plan}");
+    assert!(plan.contains("http://me:<secret:params.urls.part1>@b"), "{plan}");
+    assert!(!plan.contains("sausage") && !plan.contains(URL_PASSWORD), "{plan}");
 }

@@ -146,7 +146,7 @@ impl LocalSupervisor {
             } => return core.handle(&node, component.as_deref(), request, responder),
             LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
             LocalRequest::Mask(secrets) => {
-                core.platform.logs.secrets = secrets;
+                trialnet_model::plan::secrets::replace(secrets);
                 Ok(())
             }
             LocalRequest::SyncLogs(node) => core.platform.logs.sync(&node),

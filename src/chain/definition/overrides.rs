@@ -7,11 +7,11 @@ use trialnet_model::definition::FileSource;
 use trialnet_model::definition::spec::{File, NodeSpec};
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Network, Node, Plan};
-use trialnet_template::{PLACEHOLDER, TemplateError, Variables};
+use trialnet_template::{PLACEHOLDER, TemplateError, Variables, track_exposure};
 
 use crate::adapter::Chain;
 use crate::adapter::layout::{HOME, RPC};
-use crate::definition::render_files;
+use crate::definition::{extend_command, render_files};
 use crate::error::ChainError;
 use crate::genesis;
 use crate::genesis::path::PathError;
@@ -41,20 +41,14 @@ pub(crate) fn apply_settings(
     let mut components = spec.components.iter();
     let serves_rpc = components.position(|component| component.ports.iter().any(|port| port == RPC));
     let main = serves_rpc.unwrap_or_default();
-    spec.components[main]
-        .args
-        .extend(variables.render_args(&settings.args)?);
-    for (name, template) in &settings.env {
-        spec.components[main]
-            .env
-            .insert(name.clone(), variables.render(template)?);
-    }
+    extend_command(&mut spec.components[main], &settings.args, &settings.env, variables)?;
     let mut sources = settings.files.clone();
     sources.retain(|path, _| !merged.contains(&path.as_str()));
     for file in render_files(&sources, variables)? {
         match find_file(spec, &file.path) {
             Some(generated) => {
                 generated.content = file.content;
+                generated.secret |= file.secret;
                 generated.write = file.write;
             }
             None => spec.components[main].files.push(file),
@@ -106,7 +100,9 @@ pub enum GenesisProblem {
 
 /// Like [`apply_genesis`], for the `genesis` file of a node or of a job.
 pub(crate) fn edit_genesis(genesis: &mut File, plan: &Plan, variables: &Variables) -> Result<(), ChainError> {
-    let edited = change_genesis(&genesis.path, genesis.content.inline_bytes(), &plan.network, variables);
+    let (edited, exposure) =
+        track_exposure(|| change_genesis(&genesis.path, genesis.content.inline_bytes(), &plan.network, variables));
+    genesis.secret |= exposure.has_secret;
     match edited {
         Ok(Some(text)) => genesis.content = text.into(),
         Ok(None) => {}

@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use trialnet_model::KeySeed;
+use trialnet_template::secret;
 
 use crate::keys::Purpose;
 use crate::keys::secp256k1::Key;
@@ -14,7 +15,7 @@ pub(super) fn describe_identity(seed: KeySeed, node: &str) -> Value {
     // Field 1 is the key type, of which 2 is secp256k1. Field 2 is the key, after its length.
     let private = [vec![0x08, 2, 0x12, 32], hex::decode(key.private()).unwrap_or_default()].concat();
     let public = [vec![0x08, 2, 0x12, 33], key.compressed_point()].concat();
-    json!({ "private": BASE64.encode(private), "public": BASE64.encode(&public), "id": encode_peer_id(&public) })
+    json!({ "private": secret(BASE64.encode(private)), "public": BASE64.encode(&public), "id": encode_peer_id(&public) })
 }
 
 /// Returns the peer ID of a 37-byte public key message: its identity multihash, in base58.

@@ -60,6 +60,7 @@ pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, C
         Some(file) => args.load.load_one(file, BackendKind::Kubernetes, args.seed, ui)?.plan,
         None => args.load.load_example(ui)?,
     };
+    trialnet_model::plan::secrets::keep_names(&plan);
     if args.agents {
         ui.out(&render_agents(args, plan.first())?);
         return Ok(exit::PASSED);

@@ -11,6 +11,7 @@ use trialnet_model::record::{BalancesResult, Record, StepState, TxEvent};
 use trialnet_model::{Action, Call, Condition, Expect, Messages, NodeName, Plan, Step, Tx, TxBody};
 use trialnet_rpc::{RefusalKind, Rpc, RpcError};
 use trialnet_tasks::join_all;
+use trialnet_template::Templates;
 
 use super::failure::StepFailure;
 use super::membership::{Refusal, ValidatorSet};
@@ -22,7 +23,6 @@ use crate::environment::Environment;
 use crate::follow::step_txs::{record_tx, refresh_tx, start_tracking};
 use crate::network::{Network, RPC_TIMEOUT};
 use crate::probe::poll_until;
-use crate::results::reads_result;
 use crate::tx_results::{
     POLL_INTERVAL, SendError, correct_sequence, is_malformed, send_and_detect_hang, send_when_synced, with_advice,
     with_current_fees,
@@ -229,8 +229,8 @@ pub(super) async fn wait_for_read_results(
     environment: &Environment,
     step: &Step,
 ) -> Result<(), StepFailure> {
-    let text = serde_json::to_string(&(&step.action, &step.when, &step.change)).unwrap_or_default();
-    if !text.contains("steps") {
+    let templates = Templates::of_step(step);
+    if !templates.read("steps") {
         return Ok(());
     }
     for earlier in network.plan.steps.iter().take(step.index) {
@@ -241,7 +241,8 @@ pub(super) async fn wait_for_read_results(
         if let Some(owner) = owner
             && let Some(Action::Tx(tx)) = owner.plan.step_at(earlier.index).map(|own| &own.action)
             && tx.fails.is_none()
-            && reads_result(&text, &tx.id)
+            && !Step::is_default_id(&tx.id)
+            && templates.read_entry("steps", &tx.id)
         {
             if owner.results.get(&tx.id).is_none() {
                 network.record_step(step.index, StepState::Waiting);

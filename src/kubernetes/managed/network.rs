@@ -455,7 +455,12 @@ impl Nodes for Network {
     ) -> BoxFuture<'a, Result<ExecOutput, InfraError>> {
         Box::pin(async move {
             let supervisor = self.node(node)?.supervisor(component)?;
-            supervisor.exec(exec).await.map_err(|error| error.on_node(node))
+            // A container has only the secret parameters of its own process.
+            let mut exec = exec.clone();
+            for value in exec.env.values_mut() {
+                *value = trialnet_model::plan::secrets::insert_variables(value);
+            }
+            supervisor.exec(&exec).await.map_err(|error| error.on_node(node))
         })
     }
 

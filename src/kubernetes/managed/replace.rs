@@ -4,6 +4,7 @@
 //! A pod has the new revision if its `controller-revision-hash` label equals the StatefulSet's `updateRevision`;
 //! `currentRevision` is updated only later. An old pod is replaced even if it is not running.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use trialnet_model::Removal;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
+use trialnet_model::plan::secrets;
 use trialnet_model::sync::lock;
 
 use super::network::{Network, Node};
@@ -118,10 +120,11 @@ impl Network {
             Some(containers.find(|container| container["name"] == component)?["image"].clone())
         };
         let image = (objects.iter()).find_map(|object| find_image(&object.value["spec"]["template"]["spec"]));
-        let (Some(spec), Some(image)) = (objects::find_supervisor_spec(objects, component), image) else {
+        let (Some(mut spec), Some(image)) = (objects::find_supervisor_spec(objects, component), image) else {
             return Err(unknown_component(name, component));
         };
         let pod: Option<v1::Pod> = env.api.get(Some(&env.scope.namespace), &pod_name).await?;
+        insert_missing_secrets(&mut spec.env, &json!(pod)["spec"], component);
         let before = supervisor.control.status().generation;
         let redefine = SupervisorRequest::Redefine(Box::new(spec));
         supervisor.request::<()>(redefine).await?;
@@ -213,6 +216,21 @@ async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> 
                 ));
             }
             None => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Inserts the secret parameters into `env` that the running `container` of a pod lacks. Its variables cannot change.
+fn insert_missing_secrets(env: &mut BTreeMap<String, String>, pod_spec: &Value, container: &str) {
+    let mut containers = pod_spec["containers"].as_array().into_iter().flatten();
+    let given = containers.find_map(|one| one["env"].as_array().filter(|_| one["name"] == container));
+    let is_given = |variable: &str| {
+        let name = format!("{}{variable}", secrets::POD_PREFIX);
+        given.into_iter().flatten().any(|entry| entry["name"] == name)
+    };
+    for value in env.values_mut() {
+        if !secrets::referenced_variables(value).all(is_given) {
+            *value = secrets::insert_variables(value);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The files mounted into a node's containers: the chain's configuration and keys, and the supervisors' settings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Component as Part, Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkShape};
 use trialnet_model::{MEMORY_STORAGE, Persistence, format_size};
 
-use super::{Manifest, Options, control_port, image_of, parse_quantity, pod, render_error, tunnel_port};
+use super::{Manifest, Options, control_port, image_of, parameters, parse_quantity, pod, render_error, tunnel_port};
 
 /// The maximum size of a ConfigMap or Secret, in bytes (the API's `MaxSecretSize`).
 pub(super) const MAX_OBJECT_BYTES: usize = 1024 * 1024;
@@ -68,6 +68,10 @@ pub(super) struct MountedFiles {
     pub(super) secrets: BTreeMap<String, Vec<u8>>,
     /// The JSON configuration of each component's supervisor, by file name.
     pub(super) specs: BTreeMap<String, String>,
+    /// Whether `specs` are in the Secret, because the arguments or the environment of a component hold a secret.
+    pub(super) has_secret_specs: bool,
+    /// The variables of the secret parameters that the components use.
+    parameters: BTreeSet<String>,
     /// The sizes of the files that trialnet uploads instead, by the name under which the pod stores them.
     pub(super) uploads: BTreeMap<String, u64>,
 }
@@ -139,6 +143,8 @@ impl MountedFiles {
             };
             let text = serde_json::to_string_pretty(&supervised).expect("a spec has only string keys");
             mounted.specs.insert(spec_file(&component.name), text);
+            mounted.has_secret_specs |= component.has_secret;
+            mounted.parameters.extend(parameters::used_by(&component.env, options));
         }
         let plain: usize = mounted.files.values().map(Vec::len).sum();
         let spec_bytes: usize = mounted.specs.values().map(String::len).sum();
@@ -221,15 +227,23 @@ impl MountedFiles {
         component.files.iter().map(take).collect()
     }
 
-    /// Builds the node's ConfigMap and, if it has secret files, its Secret.
+    /// Builds the node's ConfigMap and, if it has any secret, its Secret.
     pub(super) fn objects(&self, metadata: &Value, options: &Options) -> Vec<Manifest> {
-        let specs = self.specs.iter().map(|(key, text)| (key, text.as_bytes()));
-        let files = self.files.iter().map(|(key, content)| (key, content.as_slice()));
-        let mut objects = vec![config_map(metadata, specs.chain(files), options)];
-        if !self.secrets.is_empty() {
-            let encoded = (self.secrets.iter()).map(|(key, content)| (key, ByteString(content.clone())));
-            let secret = json!({ "metadata": metadata, "type": "Opaque", "data": encoded.into_iter().collect::<BTreeMap<_, _>>() });
-            objects.push(options.build::<Secret>(secret));
+        let mut plain: BTreeMap<_, _> = self.files.iter().map(|(key, file)| (key, file.as_slice())).collect();
+        let mut secret = parameters::values_of(&self.parameters, options);
+        for (key, content) in &self.secrets {
+            secret.insert(key.clone(), ByteString(content.clone()));
+        }
+        for (key, text) in &self.specs {
+            if self.has_secret_specs {
+                secret.insert(key.clone(), ByteString(text.clone().into()));
+            } else {
+                plain.insert(key, text.as_bytes());
+            }
+        }
+        let mut objects = vec![config_map(metadata, plain, options)];
+        if !secret.is_empty() {
+            objects.push(options.build::<Secret>(json!({ "metadata": metadata, "type": "Opaque", "data": secret })));
         }
         objects
     }
@@ -256,11 +270,16 @@ pub(super) fn spec_file(component: &str) -> String {
     format!("{component}.json")
 }
 
-/// Returns the configuration of a component's supervisor from the ConfigMap among a node's `objects`.
+/// Returns the configuration of a component's supervisor from the ConfigMap or Secret among a node's `objects`.
 pub(crate) fn find_supervisor_spec(objects: &[Manifest], component: &str) -> Option<Spec> {
     let file = spec_file(component);
-    let text = objects.iter().find_map(|object| object.value["data"][&file].as_str())?;
-    serde_json::from_str(text).ok()
+    let object = objects.iter().find(|object| object.value["data"][&file].is_string())?;
+    let entry = &object.value["data"][&file];
+    if object.kind() == "Secret" {
+        let ByteString(json) = serde_json::from_value(entry.clone()).ok()?;
+        return serde_json::from_slice(&json).ok();
+    }
+    serde_json::from_str(entry.as_str()?).ok()
 }
 
 /// Returns the home and working directory of a node's processes: the mount path of its first volume or, if it has no

@@ -9,9 +9,10 @@ use trialnet_agent::binary::AGENT_PATH;
 use trialnet_agent::runner::{self, JobSpec, Task};
 use trialnet_model::definition::spec::{Job, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::plan::secrets::POD_PREFIX;
 
 use super::files::MAX_OBJECT_BYTES;
-use super::{Image, Manifest, Options, label_value, meta, node_meta, pod};
+use super::{Image, Manifest, Options, label_value, meta, node_meta, parameters, pod};
 
 /// The key of the [`JobSpec`] in a job's Secret.
 const SPEC_FILE: &str = "job.json";
@@ -45,6 +46,7 @@ pub fn spec(job: &Job) -> NodeSpec {
             version: String::new(),
             args: Vec::new(),
             env: job.env.clone(),
+            has_secret: false,
             ports: Vec::new(),
             files: Vec::new(),
             user: None,
@@ -67,7 +69,7 @@ pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     job.volumes.iter().map(claim).collect()
 }
 
-/// Builds the Secret that holds the job's commands and files, as a [`JobSpec`].
+/// Builds the Secret that holds the job's commands and files, as a [`JobSpec`], and its secret parameters.
 ///
 /// # Errors
 /// If they do not fit into a Secret.
@@ -90,7 +92,9 @@ pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, I
         let help = "give the job fewer `inputs`, or include the files in its image";
         return Err(InfraError::new(InfraCode::ObjectTooLarge, message).with_help(help));
     }
-    let secret = json!({ "metadata": meta(&pod_name(&job.name), options), "data": { SPEC_FILE: ByteString(json) } });
+    let mut data = parameters::values_of(&parameters::used_by(&job.env, options), options);
+    data.insert(SPEC_FILE.to_owned(), ByteString(json));
+    let secret = json!({ "metadata": meta(&pod_name(&job.name), options), "data": data });
     Ok(options.build::<Secret>(secret))
 }
 
@@ -113,7 +117,8 @@ pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     mounts.push(pod::read_only_mount("trialnet-spec", pod::SPEC));
     mounts.extend(pod::image_mounts(image, false, options));
     let command = pod::agent_command(&[runner::SUBCOMMAND, "--job", &format!("{}/{SPEC_FILE}", pod::SPEC)]);
-    let fields = json!({ "name": CONTAINER, "command": command, "volumeMounts": mounts });
+    let env = parameters::refer_to(&parameters::used_by(&job.env, options), &name, POD_PREFIX, options);
+    let fields = json!({ "name": CONTAINER, "command": command, "env": env, "volumeMounts": mounts });
     let containers = [pod::restricted_container(image, job.user, fields)];
     volumes.extend(pod::image_volumes(&containers));
     let mut object = json!({

@@ -12,13 +12,14 @@ use trialnet_agent::node_agent::protocol::VOLUMES;
 use trialnet_model::containers::{INSTALL, RECEIVE};
 use trialnet_model::definition::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::error::InfraError;
+use trialnet_model::plan::secrets::POD_PREFIX;
 use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
 
 use super::files::{MountedFiles, large_files_directory, spec_file};
 use super::manifest::{remove_unset, with};
 use super::{
-    DEFAULT_REQUESTS, HOSTNAME, Image, Manifest, NODE, Options, VOTING, image_of, labels, node_meta, patch, port_name,
-    ports, pull_secret_name, requests,
+    DEFAULT_REQUESTS, HOSTNAME, Image, Manifest, NODE, Options, VOTING, image_of, labels, node_meta, parameters, patch,
+    port_name, ports, pull_secret_name, requests,
 };
 
 /// The directory into which a pod's init container copies the trialnet binary, for the other containers to mount.
@@ -37,8 +38,6 @@ pub(super) const FILES: &str = "/trialnet/files";
 pub(super) const SHARED: &str = "/trialnet/shared";
 /// The container directory at which the node's Secret, with its private keys, is mounted.
 pub(super) const SECRETS: &str = "/trialnet/secrets";
-/// The base name of the Secret that holds the scenario's secret parameters.
-pub(super) const PARAMETER_SECRET: &str = "trialnet-params";
 /// The container directory in which supervisors keep the state that must survive a container restart.
 pub(super) const STATE: &str = "/trialnet/state";
 /// The mount path of a writable temporary directory, which images built `FROM scratch` do not have.
@@ -220,14 +219,6 @@ fn reserved_node_affinity(reserved: &[String], operator: &str) -> Option<Value> 
 /// trialnet binary, an init container makes that copy.
 pub(super) fn restricted_pod(options: &Options, containers: &[Value], volumes: &[Value]) -> Value {
     let needs_copy = is_mounted(BIN_VOLUME, containers);
-    let mut containers = containers.to_vec();
-    if !options.settings.secret_variables.is_empty() {
-        let secret = json!({ "name": options.scope.name(PARAMETER_SECRET) });
-        for container in &mut containers {
-            container["envFrom"] =
-                json!([{ "prefix": trialnet_model::plan::secrets::POD_PREFIX, "secretRef": secret }]);
-        }
-    }
     json!({
         "affinity": { "nodeAffinity": reserved_node_affinity(&options.reserved_kube_nodes.all, "NotIn") },
         "automountServiceAccountToken": false,
@@ -337,6 +328,7 @@ fn container(
             },
             "limits": { "cpu": given.cpu_limit, "memory": given.memory_limit },
         },
+        "env": parameters::refer_to(&parameters::used_by(&component.env, options), &spec.name, POD_PREFIX, options),
         "volumeMounts": mounts,
     });
     Ok(restricted_container(image, component.user, fields))
@@ -347,8 +339,15 @@ fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, container
     let object = options.scope.name(&spec.name);
     let config_map =
         |name: &str, items: Value| json!({ "name": name, "configMap": { "name": object, "items": items } });
-    let specs = mounted.specs.keys().map(item).collect();
-    let mut volumes = vec![config_map("trialnet-spec", specs), empty_dir("trialnet-state")];
+    let specs: Value = mounted.specs.keys().map(item).collect();
+    let mut volumes = Vec::new();
+    if mounted.has_secret_specs {
+        let secret = json!({ "secretName": object, "defaultMode": SECRET_MODE, "items": specs });
+        volumes.push(json!({ "name": "trialnet-spec", "secret": secret }));
+    } else {
+        volumes.push(config_map("trialnet-spec", specs));
+    }
+    volumes.push(empty_dir("trialnet-state"));
     volumes.extend(image_volumes(containers));
     if !mounted.files.is_empty() {
         volumes.push(config_map("trialnet-files", mounted.files.keys().map(item).collect()));

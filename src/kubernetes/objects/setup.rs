@@ -1,9 +1,6 @@
 //! Builds the objects that a run creates before its pods.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{LimitRange, Secret};
+use k8s_openapi::api::core::v1::LimitRange;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::json;
 
@@ -30,19 +27,7 @@ pub fn prerequisites(options: &Options) -> Vec<Manifest> {
         })));
     }
     objects.extend(pull_secrets(options));
-    objects.extend(parameter_secret(options));
     objects
-}
-
-/// Builds the Secret with the scenario's secret parameters, if it has any. Outside a run, the values are empty.
-fn parameter_secret(options: &Options) -> Option<Manifest> {
-    let mut data = BTreeMap::new();
-    for variable in &options.settings.secret_variables {
-        let value = std::env::var(variable).ok().filter(|_| options.reveals_secrets);
-        data.insert(variable, ByteString(value.unwrap_or_default().into()));
-    }
-    let secret = json!({ "metadata": meta(super::pod::PARAMETER_SECRET, options), "data": data });
-    (!data.is_empty()).then(|| options.build::<Secret>(secret))
 }
 
 /// Builds the run's namespace, lease and [`prerequisites`], to show or check them.

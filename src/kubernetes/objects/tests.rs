@@ -16,6 +16,7 @@ pub(super) fn component(name: &str) -> Component {
         version: "1".into(),
         args: Vec::new(),
         env: BTreeMap::new(),
+        has_secret: false,
         ports: Vec::new(),
         files: Vec::new(),
         user: None,
@@ -684,4 +685,17 @@ fn patches_reach_the_selected_pods_and_keep_declared_resources() {
 #[test]
 fn a_port_name_has_no_consecutive_dashes() {
     assert_eq!(["a--b", "a_-b", "p2p"].map(port_name), ["a-b", "a-b", "p2p"]);
+}
+
+#[test]
+fn a_command_line_with_a_secret_is_mounted_from_the_secret() {
+    let mut specs = specs();
+    specs[0].components[0].args.push("--key=generated".into());
+    specs[0].components[0].has_secret = true;
+    let objects = network_of(&specs, &options(&specs)).unwrap();
+    assert!(objects.iter().all(|object| !object.value.to_string().contains("--key")));
+    let volumes = &find(&objects, "StatefulSet", "validator-0").value["spec"]["template"]["spec"]["volumes"];
+    assert_eq!(volumes[0]["secret"]["secretName"], "validator-0");
+    let spec = find_supervisor_spec(&objects, "core").unwrap();
+    assert_eq!(spec.args, specs[0].components[0].args);
 }

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use k8s_openapi::ByteString;
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::Secret;
 use serde_json::{Value, json};
 use trialnet_model::definition::spec::Program;
 
-use super::{Image, Manifest, Options, labels, meta, pod};
+use super::{Image, Manifest, Options, labels, meta, parameters, pod};
 
-/// The base name of the Job, its ConfigMap and its container.
+/// The base name of the Job, its Secret and its container.
 pub(crate) const NAME: &str = "worker";
 /// How often the pod of one index is replaced.
 const MAX_REPLACEMENTS: u32 = 10;
@@ -31,7 +32,7 @@ pub struct WorkerSpec {
     pub image: Option<String>,
 }
 
-/// Builds the ConfigMap with the files, and the Job, which fails after `timeout`.
+/// Builds the Secret with the files and the secret parameters, and the Job, which fails after `timeout`.
 pub(crate) fn build(spec: &WorkerSpec, image: &Image, timeout: Duration, options: &Options) -> [Manifest; 2] {
     let files = || {
         spec.files
@@ -39,21 +40,23 @@ pub(crate) fn build(spec: &WorkerSpec, image: &Image, timeout: Duration, options
             .enumerate()
             .map(|(index, (path, text))| (format!("file-{index}"), path, text))
     };
-    let data: Value = files().map(|(key, _, text)| (key, text.as_str())).collect();
+    // The files have the values of the other parameters, and may be the user's key files.
+    let variables = &options.settings.secret_variables;
+    let mut data = parameters::values_of(variables, options);
+    data.extend(files().map(|(key, _, text)| (key, ByteString(text.clone().into()))));
+    // The command reads its secret parameters from the same variables as on the host.
+    let mut env = parameters::refer_to(variables, NAME, "", options);
+    env.push(json!({ "name": "HOME", "value": "/tmp" }));
     let mounts: Value = files()
         .map(|(key, path, _)| json!({ "name": "files", "mountPath": path, "subPath": key }))
         .collect();
     let fields = json!({
         "name": NAME, "command": ["trialnet"], "args": spec.args, "workingDir": "/tmp", "volumeMounts": mounts,
-        "env": [{ "name": "HOME", "value": "/tmp" }],
+        "env": env,
     });
-    let volume = json!({ "name": "files", "configMap": { "name": options.scope.name(NAME) } });
+    let volume = json!({ "name": "files", "secret": { "secretName": options.scope.name(NAME) } });
     let mut pod = pod::restricted_pod(options, &[pod::restricted_container(image, None, fields)], &[volume]);
     pod["restartPolicy"] = "Never".into();
-    // The command reads its secret parameters from the same variables as on the host.
-    if let Some(prefix) = pod.pointer_mut("/containers/0/envFrom/0/prefix") {
-        prefix.take();
-    }
     let job = json!({
         "metadata": meta(NAME, options),
         "spec": {
@@ -66,7 +69,7 @@ pub(crate) fn build(spec: &WorkerSpec, image: &Image, timeout: Duration, options
         },
     });
     [
-        options.build::<ConfigMap>(json!({ "metadata": meta(NAME, options), "data": data })),
+        options.build::<Secret>(json!({ "metadata": meta(NAME, options), "data": data })),
         options.build::<Job>(job),
     ]
 }

@@ -76,7 +76,8 @@ codes! {
         "`[params]` declares the values that differ between runs, and any value of the scenario reads one as \
          `{{ params.NAME }}`. A parameter gets its value from `--set NAME=VALUE`, from `[matrix]`, from the \
          environment variable that its `env` names, or from its `default`, in this order of precedence. A secret \
-         parameter is read only from the environment, and can be used only in `env` tables.";
+         parameter is read only from the environment, and can be used only in `env` tables. A key that is not a \
+         template can also have statements such as `{% if params.size > 10 %}`, which read only `params`.";
     DATA = "scenario/data", "the network cannot start from this data",
         "`data.from` names the archive that an earlier run has written to its `data.save`, or a run directory of \
          `--keep always`. The network continues that chain, so it must have the same chain and validators, and it \

@@ -38,6 +38,8 @@ pub struct Component {
     /// The process's environment variables. Of trialnet's own, only PATH is inherited; HOME and TMPDIR are set per
     /// node. In a pod, the variables are added to those of the image.
     pub env: BTreeMap<String, String>,
+    /// Whether `args` or `env` hold a private key or another secret value, and so are never displayed.
+    pub has_secret: bool,
     /// The names of the ports that the process listens on.
     pub ports: Vec<String>,
     /// The files to write into the node's volumes for this process.

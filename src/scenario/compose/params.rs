@@ -6,8 +6,10 @@ use indexmap::IndexMap;
 use serde_json::{Value, json};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use trialnet_chain::keys::mnemonic;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::secrets;
+use trialnet_template::Templates;
 
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Named, OptionalKey as _, Parameter, ParameterEntry, ParameterType};
@@ -92,6 +94,7 @@ fn invalid(span: &Span, message: String, help: impl Into<String>) -> Problem {
 /// Rewrites each parameter as a table whose `default` is its value, so that the document no longer depends on the
 /// command line or, except for secrets, on the environment. Adds the secret values to those of this process.
 pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mut Vec<Problem>) {
+    let in_mnemonics = find_mnemonic_templates(root);
     for (name, entry) in read_declarations(root, out)
         .into_iter()
         .flat_map(|params| params.value.0)
@@ -129,20 +132,22 @@ pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mu
             .or_else(|| read_variable(parameter))
             .map(|text| parse(&text, kind));
         let mut table = json!({ "type": kind.as_str() });
-        if let Some(Value::String(value)) = &given
-            && is_credential(&name, parameter, value)
-            && !is_reference(&value.as_str().into())
-        {
-            secrets::add(&variable.clone().unwrap_or(format!("params.{name}")), value);
-            // The stored scenario has a reference as its `default`, and reads the variable again.
-            if let Some(variable) = variable {
+        let is_given = given.is_some();
+        let Some(value) = given.or(parameter.default.value()).map(restore) else {
+            continue;
+        };
+        if is_given && parameter.secret.is_none() && !has_reference(&value) {
+            let label = variable.clone().unwrap_or(format!("params.{name}"));
+            let is_whole = in_mnemonics.read_entry("params", &name)
+                || value.as_str().is_some_and(|text| is_credential(&name, parameter, text));
+            // The stored scenario has a reference in its `default`, and reads the variable again.
+            if add_secrets(&label, &value, is_whole)
+                && let Some(variable) = variable
+            {
                 table["env"] = variable.into();
             }
         }
-        let Some(value) = given.or(parameter.default.value()) else {
-            continue;
-        };
-        if !is_reference(&value) {
+        if !has_reference(&value) {
             table["default"] = value;
         } else if let Some(variable) = parameter.env.value() {
             table["env"] = variable.into();
@@ -154,11 +159,60 @@ pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mu
     }
 }
 
-/// Returns whether `value` is what a stored scenario has in place of a credential.
-fn is_reference(value: &Value) -> bool {
-    value
-        .as_str()
-        .is_some_and(|text| secrets::referenced_variables(text).next().is_some())
+/// Returns the templates that give the mnemonics of accounts, in any network.
+fn find_mnemonic_templates(root: &DeTable<'_>) -> Templates<'static> {
+    let mut networks = Vec::from_iter(root.get("network"));
+    networks.extend(values_of(root.get("networks")));
+    let accounts = networks
+        .into_iter()
+        .flat_map(|network| values_of(network.get_ref().get("accounts")));
+    let mnemonics = accounts.filter_map(|account| account.get_ref().get("mnemonic")?.get_ref().as_str());
+    Templates::of_json(mnemonics.collect())
+}
+
+fn values_of<'t, 'i>(table: Option<&'t Spanned<DeValue<'i>>>) -> Vec<&'t Spanned<DeValue<'i>>> {
+    let table = table.and_then(|table| table.get_ref().as_table());
+    table.into_iter().flatten().map(|(_, value)| value).collect()
+}
+
+/// Adds the secrets in the `value` of a parameter to those of this process, under the name `label`. Each of its texts
+/// is one if it `is_whole` or a mnemonic, and otherwise may contain some. Returns whether there are any.
+fn add_secrets(label: &str, value: &Value, is_whole: bool) -> bool {
+    let mut has_any = false;
+    for text in list_texts(value) {
+        if is_whole || mnemonic::check(text).is_ok() {
+            secrets::add(label, text);
+            has_any = true;
+        } else {
+            has_any |= secrets::add_parts(label, text);
+        }
+    }
+    has_any
+}
+
+fn list_texts(value: &Value) -> Vec<&str> {
+    match value {
+        Value::String(text) => vec![text],
+        Value::Array(list) => list.iter().flat_map(list_texts).collect(),
+        Value::Object(table) => table.values().flat_map(list_texts).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the `value` from a stored scenario or a `reproduce` line with the credentials that this process has.
+fn restore(value: Value) -> Value {
+    match value {
+        Value::String(text) => secrets::restore(&text).into(),
+        Value::Array(list) => list.into_iter().map(restore).collect(),
+        Value::Object(table) => table.into_iter().map(|(key, value)| (key, restore(value))).collect(),
+        other => other,
+    }
+}
+
+/// Returns whether `value` has what a stored scenario has in place of a credential.
+fn has_reference(value: &Value) -> bool {
+    let mut texts = list_texts(value).into_iter();
+    texts.any(|text| secrets::referenced_variables(text).next().is_some())
 }
 
 pub(super) fn is_identifier(name: &str) -> bool {

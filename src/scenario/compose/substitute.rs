@@ -6,7 +6,7 @@ use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::format_size;
 use trialnet_model::plan::secrets;
-use trialnet_template::Variables;
+use trialnet_template::{TemplateError, Templates, Variables};
 
 use super::params::{Values, is_identifier, to_toml};
 use crate::diag::{Problem, Span, did_you_mean};
@@ -88,10 +88,10 @@ impl Substitution<'_> {
     /// `is_shell` says whether a shell expands the variables in the value.
     fn visit(&mut self, value: &mut Spanned<DeValue<'_>>, is_shell: bool) {
         let at = value.span();
-        if let DeValue::String(text) = value.get_mut() {
-            for (reference, credential) in &self.values.masked {
-                *text = text.replace(reference, credential).into();
-            }
+        if let DeValue::String(text) = value.get_mut()
+            && secrets::referenced_variables(text).next().is_some()
+        {
+            *text = self.restore_credentials(text).into();
         }
         match value.get_mut() {
             DeValue::Table(table) => self.visit_table(table),
@@ -99,6 +99,12 @@ impl Substitution<'_> {
                 .as_mut()
                 .iter_mut()
                 .for_each(|element| self.visit(element, is_shell)),
+            DeValue::String(text) if !self.is_any_text() && text.contains("{%") => {
+                let text = text.to_string();
+                if let Some(rendered) = self.render_statements(&text, &at) {
+                    *value = to_toml(&rendered, &at);
+                }
+            }
             // A raw block is left to the template engine, which also has `params`.
             DeValue::String(text) if text.contains('{') && !text.contains("endraw") => {
                 if !is_shell
@@ -110,6 +116,39 @@ impl Substitution<'_> {
                 *value = to_toml(&self.replace_expressions(text, &at), &at);
             }
             _ => {}
+        }
+    }
+
+    /// Returns a `text` of a stored scenario with the credentials that this process has.
+    fn restore_credentials(&self, text: &str) -> String {
+        let mut restored = text.to_owned();
+        for (reference, credential) in &self.values.masked {
+            restored = restored.replace(reference, credential);
+        }
+        // Only the process that uses a parameter with `secret = true` gets its value.
+        let is_secret = |name: &str| self.values.secret.values().any(|variable| variable == name);
+        if secrets::referenced_variables(&restored).any(is_secret) {
+            return restored;
+        }
+        secrets::restore(&restored)
+    }
+
+    /// Whether the current value may keep braces, because it is a template or any text.
+    fn is_any_text(&self) -> bool {
+        self.is_in_template() || self.is_below(&TEXT_KEYS)
+    }
+
+    /// Renders a value that is not a template, and has statements such as `{% if %}`.
+    fn render_statements(&mut self, text: &str, span: &Span) -> Option<Value> {
+        if self.inserted > MAX_INSERTED {
+            return None;
+        }
+        match self.variables.render(text) {
+            Ok(rendered) => self.count_inserted(rendered.into(), span),
+            Err(error) => {
+                self.report_error(text, error, span);
+                None
+            }
         }
     }
 
@@ -183,16 +222,24 @@ impl Substitution<'_> {
         if let Some(variable) = secret.filter(|_| self.is_env() || self.is_logged_text() || self.is_mnemonic()) {
             return Some(secrets::reference(variable).into());
         }
-        let is_template = self.is_in_template() || self.is_below(&TEXT_KEYS);
-        if is_template && !inner.contains("params") || self.inserted > MAX_INSERTED {
+        if self.is_any_text() && !Templates::of_text(expression).read("params") || self.inserted > MAX_INSERTED {
             return None;
         }
-        let error = match self.variables.render_json(&expression.into()) {
-            Ok(value) => return self.count_inserted(value, span),
-            Err(error) => error,
-        };
+        match self.variables.render_json(&expression.into()) {
+            Ok(value) => self.count_inserted(value, span),
+            Err(error) => {
+                self.report_error(expression, error, span);
+                None
+            }
+        }
+    }
+
+    /// Reports why `template` cannot be rendered, unless it may only need variables that it gets later.
+    fn report_error(&mut self, template: &str, error: TemplateError, span: &Span) {
+        let template = Templates::of_text(template);
         let unknown = error.unknown.as_ref().map(|(name, _)| name);
-        let (message, help) = match unknown.filter(|name| inner.contains(&format!("params.{name}"))) {
+        let parameter = unknown.filter(|name| template.read_entry("params", name) && template.read_field(name));
+        let (message, help) = match parameter {
             Some(name) if self.values.secret.contains_key(name) => (
                 format!(
                     "the secret `{name}` can be used only in an `env` table, `expect.log.contains` or a `mnemonic`, \
@@ -210,7 +257,7 @@ impl Substitution<'_> {
                 format!("unknown parameter `{name}`"),
                 did_you_mean(name, self.values.public.keys().map(String::as_str)),
             ),
-            None if is_template => return None,
+            None if self.is_any_text() => return,
             None => (
                 error.message,
                 "this key is not a template, so it can use only `{{ params.NAME }}`; `{{ '{{' }}` gives two braces"
@@ -222,7 +269,6 @@ impl Substitution<'_> {
                 .label("in this value")
                 .help(help),
         );
-        None
     }
 
     /// Returns the `value` of an expression, unless it makes the scenario too large.

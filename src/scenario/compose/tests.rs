@@ -192,3 +192,18 @@ fn only_a_shell_expands_variables() {
     load(BASE, &own("echo {% raw %}{{ env.X }}{% endraw %}"), &[]).unwrap();
     assert!(error_of(&own("noded -conf ${X}"), &[]).contains("does not read the environment"));
 }
+
+#[test]
+fn a_statement_in_a_key_that_is_no_template_is_rendered() {
+    let own = "skip = '{% if params.count > 10 %}too slow{% endif %}'";
+    let skip = |count| {
+        load(BASE, own, &[("count", count)]).unwrap()[0]
+            .plan
+            .first()
+            .skip
+            .clone()
+    };
+    assert_eq!((skip("4"), skip("11")), (None, Some("too slow".to_owned())));
+    assert!(error_of("skip = '{% if node.power %}a{% endif %}'", &[]).contains("unknown name `node`"));
+    assert!(error_of("skip = '{% if params.cont %}a{% endif %}'", &[]).contains("unknown parameter `cont`"));
+}

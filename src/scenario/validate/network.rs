@@ -23,6 +23,7 @@ use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::{App, BackendKind, Capability, Keys, Network, Node, Plan, Role, STORED_FORMAT, Start, SyncMode};
+use trialnet_template::Templates;
 
 use self::deploy::add_deployed_groups;
 use self::kubernetes::{
@@ -289,7 +290,7 @@ fn validate_app(net: &CheckedNetwork, app: &At<raw::App>, out: &mut Reporter<'_>
             .get("proxy_app")
             .and_then(serde_json::Value::as_str);
         let uses_tcp = address.is_some_and(|address| address.starts_with("tcp://"));
-        if !uses_tcp && !(app.args.iter()).any(|args| mentions_socket(out.text(&args.at))) {
+        if !uses_tcp && !Templates::of_json(serde_json::json!(app.args.value())).read("socket") {
             let message = "the application's `args` do not include its socket path";
             let help = "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`; \
              for TCP, \
@@ -544,9 +545,4 @@ fn check_power(net: &CheckedNetwork, value: u64, span: &Span, out: &mut Reporter
     let help = "use `role = \"full\"` for a node that does not vote, or `start = \"manual\"` for a validator that \
                 starts later";
     out.report(code::POWER, span, message, "out of range", help);
-}
-
-/// Returns whether a template has an expression that uses the variable `socket`.
-fn mentions_socket(template: &str) -> bool {
-    template.split("{{").skip(1).any(|rest| rest.contains("socket"))
 }

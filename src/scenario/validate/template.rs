@@ -1,16 +1,18 @@
 //! Checks templates before a run, by rendering them with made-up addresses and outputs.
 
+use toml::de::DeValue;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_template::TemplateError;
+use trialnet_template::{TemplateError, Templates};
 
 use super::reporter::Reporter;
 use crate::diag::{Span, describe_lookalike, did_you_mean};
+use crate::raw;
 
 /// Reports the error in `rendered`, the result of rendering the template whose TOML value has `span`.
 pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>, out: &mut Reporter<'_>) -> Option<T> {
     // The built-in templates test whether this variable is defined.
-    if out.text(span).contains(".advertised") && !out.source.is_builtin_at(span) {
+    if !out.source.is_builtin_at(span) && templates_in(out.text(span)).read_field("advertised") {
         out.require_of_backend(need::LOOPBACK, "`advertised.PORT`", span)?;
     }
     let error = match rendered {
@@ -33,4 +35,12 @@ pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>,
         |start| span.start + start..span.start + start + error.line.len(),
     );
     out.reject(code::TEMPLATE, &span, error.message, "in this template", help)
+}
+
+/// Returns the templates in the `source` of a TOML value, or of a template's own file.
+fn templates_in(source: &str) -> Templates<'_> {
+    match DeValue::parse(source) {
+        Ok(value) => Templates::of_json(raw::to_json(value.get_ref())),
+        Err(_) => Templates::of_text(source),
+    }
 }

@@ -132,6 +132,36 @@ fn defined_chain(keys: &str, height: &str) -> String {
 }
 
 #[test]
+fn a_variable_that_a_definition_only_names_is_not_used() {
+    let with_chain_id = |args: &str, keys: &str| {
+        let text = defined_chain(&format!("ports.rpc = 80, args = '{args}'"), "'/#/h'");
+        load(&text.replace("[network]", &format!("[network]\n{keys}")))
+    };
+    let errors = with_chain_id("--chain_id=fixed-1", "chain_id = 'mine-1'").unwrap_err();
+    assert_eq!(errors.problems()[0].code, "scenario/no-effect");
+    with_chain_id("{{ chain_id[:4] }}", "chain_id = 'mine-1'").unwrap();
+    // Only the variable `genesis_alloc` takes balances in wei.
+    with_chain_id("--no-genesis_alloc {{ accounts.a.balance }}", "accounts.a = '5coin'").unwrap();
+}
+
+#[test]
+fn a_message_with_a_whole_account_is_rejected_whatever_else_it_has() {
+    let send = |contract: &str| {
+        load(&format!(
+            "[network]\nchain = 'cosmos-sdk'\nvalidators = 1\nversion = 'a'\naccounts.bob = '1stake'\n\
+             [versions.a]\nbinary = 'simd'\n[[steps]]\n\
+             tx = {{ from = 'bob', message = {{ '@type' = '/a.B', contract = '{contract}', private_key = '' }} }}"
+        ))
+    };
+    for contract in ["{{ accounts.bob }}", "{{ accounts | tojson | b64encode }}"] {
+        let errors = send(contract).unwrap_err();
+        assert!(errors.problems()[0].message.contains("whole account"), "{errors}");
+    }
+    send("{{ accounts.bob.address }}").unwrap();
+    send("{{ accounts.bob.private_key }}").unwrap();
+}
+
+#[test]
 fn a_mistake_is_reported_once_with_its_cause() {
     let grpc = "{ grpc = 'a.B/C', pointer = '/height', proto = 'missing.proto' }";
     for (text, expected) in [

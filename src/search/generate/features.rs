@@ -12,6 +12,7 @@ use trialnet_scenario::step::{
     ActionSpec, EventSpec, FaultDraft, HeightSpec, MembershipSpec, StepSpec, UpgradeSpec, WhenSpec,
 };
 use trialnet_scenario::{FaultType, did_you_mean};
+use trialnet_template::Templates;
 
 use super::base::Base;
 use super::builder::{Builder, process_fault, wait};
@@ -285,6 +286,5 @@ fn skews_clock(fault: &Fault) -> bool {
 
 /// Returns whether the chain has a setup between its members, which would wait for a validator that has not started.
 fn setup_needs_all_nodes(chain: &Definition) -> bool {
-    let tests_start = chain.mentions(".start") || chain.mentions("'start'");
-    !chain.queries.init.is_empty() && !tests_start
+    !chain.queries.init.is_empty() && !Templates::of_definition(chain).read_field("start")
 }

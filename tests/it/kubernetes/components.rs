@@ -80,6 +80,7 @@ fn component(index: usize, peer: Option<String>) -> Component {
         version: "1".to_owned(),
         args,
         env: BTreeMap::new(),
+        has_secret: false,
         ports: vec![name.to_owned()],
         files: Vec::new(),
         user: None,

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::plan::secrets::{MaskedWriter, Secrets};
+use trialnet_model::plan::secrets::MaskedWriter;
 use trialnet_model::record::crash::ExitLog;
 
 use crate::data::files::log_path;
@@ -24,8 +24,6 @@ pub(super) struct Logs {
     run_dir: PathBuf,
     /// The connection that is told about a full disk.
     parent: Outbox,
-    /// The values to mask in the logs of later processes.
-    pub(super) secrets: Secrets,
     /// The byte offset in each log file at which the output of the most recently started process begins.
     starts: BTreeMap<PathBuf, u64>,
     /// The pipes of each node's processes. A child may keep that of an earlier process open.
@@ -39,7 +37,6 @@ impl Logs {
         Self {
             run_dir,
             parent,
-            secrets: Secrets::default(),
             starts: BTreeMap::new(),
             pipes: BTreeMap::new(),
             disks: BTreeMap::new(),
@@ -61,7 +58,7 @@ impl Logs {
         if !component.env.contains_key(crate::DISK_SERVER_VARIABLE) {
             log.search = Some(NoSpaceSearch::new(home_disk, &node.name));
         }
-        let (writer, pipe) = LogPipe::open(MaskedWriter::new(log, self.secrets.clone()))?;
+        let (writer, pipe) = LogPipe::open(MaskedWriter::following(log))?;
         self.starts.insert(path, start);
         self.pipes.entry(node.name.clone()).or_default().push(pipe);
         Ok(writer)

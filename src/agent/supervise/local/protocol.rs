@@ -26,7 +26,7 @@ pub enum LocalRequest {
     },
     /// Opens the proxies of these links.
     OpenLinks(Vec<LinkDef>),
-    /// Sets the values to mask in the logs of all later processes, because any node can receive one from another.
+    /// Sets the values to mask in the logs of all processes, because any node can receive one from another.
     Mask(Secrets),
     /// Copies all output of a node's processes so far to their logs. Fails if some of it could not be written.
     SyncLogs(NodeName),

@@ -11,6 +11,7 @@ const PEER_ADDRESSES: &str = "in `args` and `files`, give a node only `peer.dial
     peers, turn peer discovery off, and set `peer = true` on each of those `ports`; a node that announces the address \
     that it listens on must listen on 0.0.0.0, with `wildcard_bind = true`; if it then still announces that address, \
     only `link_faults = \"packets\"` on Kubernetes can cut its links";
+const SEND_TX: &str = "`queries.send_tx`, and its `pointer` and `code`";
 const START: &str = "check `args` and `files` with `trialnet render`; a node must listen on `node.ip` unless it has \
     `wildcard_bind = true`, and a network that needs more nodes must state `min_validators`";
 
@@ -57,13 +58,14 @@ pub(super) fn for_finding(check: &str, finding: &Finding, network: &Network) -> 
              has no leader"
                 .to_owned(),
         ),
-        _ => for_code(finding).map(str::to_owned),
+        Code::Infra(code) => for_infra_error(code, network),
+        code => for_code(code).map(str::to_owned),
     }
 }
 
-fn for_code(finding: &Finding) -> Option<&'static str> {
+fn for_code(code: FindingCode) -> Option<&'static str> {
     use FindingCode as Code;
-    Some(match finding.code {
+    Some(match code {
         Code::SafetyHeightRegression | Code::SafetyTxLost => {
             "if a node may lose recent blocks in a crash, set `may_lose_blocks = true`; `queries.height` must fail, \
              and not report a lower height, while a node starts or stops"
@@ -81,10 +83,10 @@ fn for_code(finding: &Finding) -> Option<&'static str> {
             "`consensus` and `quorum` must describe the chain, and `queries.height` must count only committed blocks"
         }
         Code::LivenessFinality | Code::EvidenceNoProgress => "`queries.finalized` or `depth`, and `block_time`",
-        Code::LivenessShutdown if finding.observed.contains("kept running") => {
-            "`binary` and `args` must run a program that exits on SIGTERM; in a shell script, start it with `exec`"
+        Code::LivenessShutdown => {
+            "`binary` and `args` must run a program that exits on SIGTERM; in a shell script, start it with `exec`; if \
+             it exits with a code that is normal for it, add that to `clean_exit_codes`"
         }
-        Code::LivenessShutdown => "if that exit code is normal after SIGTERM, add it to `clean_exit_codes`",
         Code::LivenessFatalError => "if that line is harmless, make `fatal_log_patterns` more specific",
         Code::LivenessParticipation => "`queries.signers` and `validator_id`",
         Code::LivenessExit | Code::LivenessRestart => {
@@ -95,7 +97,7 @@ fn for_code(finding: &Finding) -> Option<&'static str> {
             "`queries.height` must work on every running node; a longer `block_time` gives an election more time"
         }
         Code::ExpectTx => "`queries.tx` and its `not_found`, or `commits = true` in `queries.send_tx`",
-        Code::ExpectTxRefused | Code::Infra(InfraCode::InvalidTx) => "`queries.send_tx`, and its `pointer` and `code`",
+        Code::ExpectTxRefused => SEND_TX,
         Code::LivenessStall | Code::ExpectProgress => {
             "`consensus` and `quorum` say how many validators the chain needs, and `block_time` scales the time limits"
         }
@@ -103,16 +105,24 @@ fn for_code(finding: &Finding) -> Option<&'static str> {
             "`args` or `files` must make a node reconnect to its peers; a slow recovery needs a longer `block_time` or \
              --within"
         }
-        Code::Infra(code) => return for_infra_error(code, &finding.observed),
         _ => return None,
     })
 }
 
-fn for_infra_error(code: InfraCode, observed: &str) -> Option<&'static str> {
+fn for_infra_error(code: InfraCode, network: &Network) -> Option<String> {
+    let advice = for_infra_code(code)?;
+    let has_init = network.queries().is_some_and(|queries| !queries.init.is_empty());
+    if has_init && matches!(code, InfraCode::Rpc | InfraCode::Render | InfraCode::StartTimeout) {
+        return Some(format!("`queries.init`, and its `only_if`; otherwise {advice}"));
+    }
+    Some(advice.to_owned())
+}
+
+fn for_infra_code(code: InfraCode) -> Option<&'static str> {
     Some(match code {
-        _ if observed.contains("`init`") => "`queries.init`, and its `only_if`",
-        _ if observed.contains("handshake") || observed.contains("sends no data") => {
-            "set the `handshake` of that port in `ports`, to data that makes a node respond"
+        InfraCode::InvalidTx => SEND_TX,
+        InfraCode::FaultFailed => {
+            "if a peer port sends no data by itself, set its `handshake` in `ports`, to data that makes a node respond"
         }
         InfraCode::FaultNoEffect | InfraCode::FaultExceededScope | InfraCode::RevertFailed => PEER_ADDRESSES,
         InfraCode::BinaryNotFound | InfraCode::StartFailed | InfraCode::ImageBinary => {

@@ -51,7 +51,8 @@ pub(super) fn is_unchanged(status: &Status, session: &LoadedScenario, args: &UpA
         document.to_string().parse::<toml::Table>().ok()
     };
     let running = stored.scenario_text().ok().and_then(|text| settings(&text));
+    secrets::keep_names(&session.plan);
     status.state == Stage::Running
         && args.seed.is_none_or(|seed| seed == stored.plan.seed())
-        && running.is_some_and(|running| Some(running) == settings(&secrets::current().mask_str(&session.text)))
+        && running.is_some_and(|running| Some(running) == settings(&secrets::current().mask_toml(&session.text)))
 }

@@ -12,7 +12,7 @@ use futures::{AsyncBufRead, AsyncBufReadExt as _};
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::timeout;
 use trialnet_agent::supervise::protocol::CONTINUED;
-use trialnet_model::plan::secrets::{self, MaskedWriter};
+use trialnet_model::plan::secrets::MaskedWriter;
 use trialnet_model::sync::lock;
 
 use super::append;
@@ -97,7 +97,7 @@ impl Log {
     pub(super) fn open(path: &Path, progress: Arc<Mutex<Progress>>) -> io::Result<Self> {
         Ok(Self {
             progress,
-            ..Self::new(MaskedWriter::new(append(path)?, secrets::current()))
+            ..Self::new(MaskedWriter::following(append(path)?))
         })
     }
 }

@@ -24,7 +24,7 @@ const CREDENTIAL_ENDINGS: [&str; 10] = [
     "TOKEN",
 ];
 /// The words that do so only at the end of a name.
-const CREDENTIAL_LAST_WORDS: [&str; 6] = ["AUTH", "JWT", "PASS", "PAT", "PRIVATEKEY", "PWD"];
+const CREDENTIAL_LAST_WORDS: [&str; 7] = ["AUTH", "AUTHORIZATION", "JWT", "PASS", "PAT", "PRIVATEKEY", "PWD"];
 /// The last words of names whose values only describe a credential, or a blockchain's token.
 const DESCRIBING_WORDS: [&str; 16] = [
     "ADDR", "ADDRESS", "ALGO", "AMOUNT", "BACKEND", "CONTRACT", "DENOM", "DIR", "FILE", "ID", "NAME", "PATH", "SUPPLY",
@@ -38,6 +38,8 @@ const MAX_BINARY_KEY: usize = 4 << 10;
 const MIN_BARE_KEY: usize = 20;
 /// The length of the shortest BIP-39 mnemonic.
 const MIN_MNEMONIC_WORDS: usize = 12;
+/// The name under which the password of a URL in a sent step is masked.
+const URL_PASSWORD: &str = "URL_PASSWORD";
 
 /// Returns whether the variable or parameter `name` is named like a credential, and `value` can be one.
 #[must_use]
@@ -80,27 +82,96 @@ pub(super) fn in_variable(value: &str, is_secret: bool) -> Vec<String> {
             }
         }
     }
-    found.retain(|value| can_be_credential(value));
+    found.retain(|value| can_be_credential(value) && !value.contains(super::START));
     found
 }
 
-/// Adds the password in a URL such as `postgres://user:password@host`, as it is written and decoded.
+/// Returns the credentials in a sent step, each with a name: the entries of `env` and `headers` that are named like
+/// credentials, and the passwords of URLs.
+pub(super) fn in_step(step: &Value) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    let mut pending = vec![("", step)];
+    while let Some((key, value)) = pending.pop() {
+        match value {
+            Value::String(text) => {
+                let mut passwords = Vec::new();
+                in_url(text, &mut passwords);
+                found.extend(
+                    passwords
+                        .into_iter()
+                        .map(|password| (URL_PASSWORD.to_owned(), password)),
+                );
+            }
+            Value::Array(list) => pending.extend(list.iter().map(|element| (key, element))),
+            Value::Object(table) => {
+                for (name, entry) in table {
+                    match entry.as_str() {
+                        Some(text) if ["env", "headers"].contains(&key) && is_credential(name, text) => {
+                            found.push((name.to_ascii_uppercase().replace('-', "_"), text.to_owned()));
+                        }
+                        _ => pending.push((name, entry)),
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    found.retain(|(_, value)| can_be_credential(value) && is_plain_value(value));
+    found
+}
+
+/// Returns whether `text` is a value, and not a template, a shell's variable or a reference that stands for one.
+fn is_plain_value(text: &str) -> bool {
+    !text.contains("{{") && !text.starts_with('$') && !text.contains(super::START)
+}
+
+/// Adds the password of each URL in `text`, as in `postgres://user:password@host` or `?password=…`, as it is written
+/// and decoded.
 fn in_url(text: &str, found: &mut Vec<String>) {
-    let Some(password) = find_url_password(text) else {
-        return;
-    };
-    found.push(password.to_owned());
-    let decoded = percent_decode_str(password).decode_utf8_lossy();
-    if decoded != password {
-        found.push(decoded.into_owned());
+    for rest in text.split("://").skip(1) {
+        let url = rest.split(char::is_whitespace).next().unwrap_or_default();
+        for password in list_url_passwords(url) {
+            let decoded = percent_decode_str(&password).decode_utf8_lossy().into_owned();
+            found.extend([password, decoded].into_iter().dedup());
+        }
     }
 }
 
-fn find_url_password(text: &str) -> Option<&str> {
-    let (_, rest) = text.split_once("://")?;
-    let authority = rest.split(['/', ' ']).next()?;
-    let (user_info, _) = authority.rsplit_once('@')?;
-    Some(user_info.split_once(':')?.1)
+/// Returns the passwords in a URL without its scheme.
+fn list_url_passwords(url: &str) -> Vec<String> {
+    let mut passwords = Vec::new();
+    let authority = url.split('/').next().unwrap_or_default();
+    if let Some((user_info, _)) = authority.rsplit_once('@')
+        && let Some((user, password)) = user_info.split_once(':')
+        && !password.is_empty()
+    {
+        // A short password occurs in other texts too, so only this occurrence counts.
+        if password.len() < MIN_CREDENTIAL_LENGTH {
+            passwords.push(format!("//{user}:{password}@"));
+        } else {
+            passwords.push(password.to_owned());
+        }
+    }
+    for pair in url.split(['?', '&', '"', '\'']).skip(1) {
+        if let Some((name, password)) = pair.split_once('=')
+            && name.eq_ignore_ascii_case("password")
+        {
+            passwords.push(password.to_owned());
+        }
+    }
+    passwords
+}
+
+/// Returns whether a file says of itself that it has a private key or a mnemonic, in a field or in the PEM format.
+#[must_use]
+pub fn has_private_key(content: &str) -> bool {
+    if content.len() > MAX_KEY_FILE {
+        return false;
+    }
+    let letters = content.replace(['_', '-', ' '], "").to_ascii_lowercase();
+    ["privatekey", "privkey", "mnemonic"]
+        .iter()
+        .any(|word| letters.contains(word))
 }
 
 /// Returns the credentials in the `content` of a user's file, if only its owner may read it or if it is named like a

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,6 @@ use std::sync::{Arc, OnceLock};
 use aho_corasick::AhoCorasick;
 use indexmap::IndexMap;
 use itertools::Itertools as _;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::spelling::spellings;
@@ -32,14 +31,18 @@ const MAX_WORD: usize = 4;
 const MIN_BEGINNING: usize = 4;
 /// The greatest length of a reference, in bytes.
 const MAX_REFERENCE: usize = 256;
+/// The greatest length of a value that can be a name, in bytes.
+const MAX_NAME: usize = 24;
+/// The most digits in such a value.
+const MAX_NAME_DIGITS: usize = 5;
 
 /// A value to mask.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
-    name: String,
-    value: String,
+    pub(super) name: String,
+    pub(super) value: String,
     /// Whether a scenario uses the value, as opposed to its being in trialnet's environment only.
-    is_parameter: bool,
+    pub(super) is_parameter: bool,
 }
 
 impl Secret {
@@ -60,6 +63,21 @@ impl Secret {
             is_parameter: false,
         }
     }
+
+    /// Returns whether the value is a part of a variable, such as the password of a URL.
+    pub(super) fn is_part(&self) -> bool {
+        self.name.contains('.')
+    }
+
+    /// Returns whether the value looks like a name or a keyword, which a plan or a key can have by chance.
+    pub(super) fn is_name(&self) -> bool {
+        let value = &self.value;
+        let has_one_case = *value == value.to_ascii_lowercase() || *value == value.to_ascii_uppercase();
+        has_one_case
+            && value.len() <= MAX_NAME
+            && value.chars().all(is_name_character)
+            && value.bytes().filter(u8::is_ascii_digit).count() <= MAX_NAME_DIGITS
+    }
 }
 
 /// A set of secrets. Clones are cheap.
@@ -69,8 +87,10 @@ pub struct Secrets {
     secrets: Arc<[Secret]>,
     /// Built at its first use, because the key files of a network are added one by one.
     index: Arc<OnceLock<Index>>,
-    /// The names of nodes and services, which identify them in records and file names even if a password is the same.
+    /// The names of nodes, services, groups and chains, which identify them even if a password is the same.
     kept_names: Arc<BTreeSet<String>>,
+    /// The words in the plans of this process.
+    public_words: Arc<BTreeSet<String>>,
 }
 
 #[derive(Default)]
@@ -132,22 +152,47 @@ impl Secrets {
         self.with_secrets(secrets)
     }
 
-    pub(super) fn without_credential(&self, name: &str) -> Self {
-        let mut secrets = self.secrets.to_vec();
-        secrets.retain(|secret| secret.is_parameter || secret.name.split('.').next() != Some(name));
-        self.with_secrets(secrets)
+    /// Returns the `selected` secrets.
+    pub(super) fn filter(&self, selected: impl Fn(&Secret) -> bool) -> Self {
+        if self.iter().all(&selected) {
+            return self.clone();
+        }
+        self.with_secrets(self.iter().filter(|secret| selected(secret)).cloned().collect())
     }
 
-    pub(super) fn keeping(&self, names: impl Iterator<Item = String>) -> Self {
-        Self {
+    /// Returns the secrets that a scenario uses, without those that are only in trialnet's environment.
+    #[must_use]
+    pub fn parameters(&self) -> Self {
+        self.filter(|secret| secret.is_parameter)
+    }
+
+    /// Returns this set for a run whose plan has these `names` of nodes and other things, and these `words` anywhere.
+    pub(super) fn keeping(&self, names: impl Iterator<Item = String>, words: impl Iterator<Item = String>) -> Self {
+        let known = Self {
             kept_names: Arc::new(self.kept_names.iter().cloned().chain(names).collect()),
+            public_words: Arc::new(self.public_words.iter().cloned().chain(words).collect()),
             ..self.clone()
-        }
+        };
+        known.filter(|secret| secret.is_parameter || !known.is_public(secret))
+    }
+
+    /// Returns whether the value of `secret` is a name that a plan has, as with `KEY=validator`.
+    pub(super) fn is_public(&self, secret: &Secret) -> bool {
+        secret.is_name() && self.public_words.iter().any(|word| word.contains(&secret.value))
+    }
+
+    pub(super) fn is_kept(&self, text: &str) -> bool {
+        self.kept_names.contains(text)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Secret> {
+        self.secrets.iter()
     }
 
     fn with_secrets(&self, secrets: Vec<Secret>) -> Self {
         Self {
             kept_names: Arc::clone(&self.kept_names),
+            public_words: Arc::clone(&self.public_words),
             ..Self::from(secrets)
         }
     }
@@ -176,6 +221,31 @@ impl Secrets {
             .map(|spelling| spelling.text.as_str())
     }
 
+    /// Returns whether `text` has a secret, in any spelling.
+    #[must_use]
+    pub fn occur_in(&self, text: &[u8]) -> bool {
+        !self.find(text).is_empty()
+    }
+
+    /// Returns the values of the secrets that `text` has, by name.
+    #[must_use]
+    pub fn found_in(&self, text: &str) -> BTreeMap<String, String> {
+        let found = self.secrets_in(text);
+        found
+            .map(|secret| (secret.name.clone(), secret.value.clone()))
+            .collect()
+    }
+
+    /// Returns whether `text` has a secret that it cannot have by chance.
+    pub(super) fn has_more_than_names(&self, text: &str) -> bool {
+        self.secrets_in(text).any(|secret| !secret.is_name())
+    }
+
+    fn secrets_in(&self, text: &str) -> impl Iterator<Item = &Secret> {
+        let found = self.find(text.as_bytes()).into_iter();
+        found.map(|found| &self.secrets[self.index().spellings[found.spelling].secret])
+    }
+
     /// Replaces the secrets in `text` with references. Masking the result again does not change it.
     #[must_use]
     pub fn mask<'a>(&self, text: &'a [u8]) -> Cow<'a, [u8]> {
@@ -194,30 +264,6 @@ impl Secrets {
             // A part can end inside a character.
             Cow::Owned(masked) => String::from_utf8_lossy(&masked).into_owned().into(),
         }
-    }
-
-    /// Masks the strings of a JSON document, which stays valid and keeps its layout.
-    #[must_use]
-    pub fn mask_json<'a>(&self, json: &'a str) -> Cow<'a, str> {
-        self.mask_strings(json, |_| true)
-    }
-
-    /// Masks the strings in a value, such as an event or a plan.
-    #[must_use]
-    pub fn mask_value<T: Serialize + DeserializeOwned>(&self, value: T) -> T {
-        if self.is_empty() {
-            return value;
-        }
-        let json = serde_json::to_string(&value).expect("all map keys in the value are strings");
-        let Cow::Owned(masked) = self.mask_json(&json) else {
-            return value;
-        };
-        if let Ok(masked) = serde_json::from_str(&masked) {
-            return masked;
-        }
-        // The secret is a word of trialnet's own formats, such as "ready". No keyword or code has a space.
-        let masked = self.mask_strings(&json, |text| text.contains(' '));
-        serde_json::from_str(&masked).unwrap_or(value)
     }
 
     /// Replaces the references in `text` with the bytes that they stand for.
@@ -269,36 +315,6 @@ impl Secrets {
             }
         }
         longest
-    }
-
-    /// Masks the `selected` strings of a JSON document.
-    fn mask_strings<'a>(&self, json: &'a str, selected: fn(&str) -> bool) -> Cow<'a, str> {
-        // Without escapes, each string is in the document as it is.
-        if self.is_empty() || !json.contains('\\') && self.find(json.as_bytes()).is_empty() {
-            return json.into();
-        }
-        let mut masked = String::new();
-        let mut copied = 0;
-        let mut position = 0;
-        while let Some(skipped) = json[position..].find('"') {
-            let start = position + skipped;
-            let mut strings = serde_json::Deserializer::from_str(&json[start..]).into_iter::<String>();
-            let Some(Ok(text)) = strings.next() else { break };
-            position = start + strings.byte_offset();
-            let is_field = json[position..].starts_with(':') && is_field_name(&text);
-            if is_field || self.kept_names.contains(&text) || !selected(&text) {
-                continue;
-            }
-            if let Cow::Owned(text) = self.mask_str(&text) {
-                masked += &json[copied..start];
-                masked += &serde_json::Value::from(text).to_string();
-                copied = position;
-            }
-        }
-        if copied == 0 {
-            return json.into();
-        }
-        (masked + &json[copied..]).into()
     }
 
     /// Returns the occurrences in order, without overlaps.
@@ -466,6 +482,10 @@ fn find_references(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
+pub(super) fn is_name_character(char: char) -> bool {
+    char.is_ascii_alphanumeric() || "_-./".contains(char)
+}
+
 fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-'
 }
@@ -473,9 +493,4 @@ fn is_word_byte(byte: u8) -> bool {
 fn is_whole_word(text: &[u8], at: &Range<usize>) -> bool {
     let neighbors = [text[..at.start].last(), text.get(at.end)];
     !neighbors.into_iter().flatten().any(|byte| is_word_byte(*byte))
-}
-
-fn is_field_name(key: &str) -> bool {
-    key.bytes()
-        .all(|byte| byte.is_ascii_lowercase() || byte == b'_' || byte == b'-')
 }

@@ -9,7 +9,8 @@ use super::Secrets;
 #[derive(Debug)]
 pub struct MaskedWriter<W: Write> {
     inner: W,
-    secrets: Secrets,
+    /// `None` for the secrets that this process has at each write.
+    secrets: Option<Secrets>,
     pending: Vec<u8>,
 }
 
@@ -18,19 +19,33 @@ impl<W: Write> MaskedWriter<W> {
     pub const fn new(inner: W, secrets: Secrets) -> Self {
         Self {
             inner,
-            secrets,
+            secrets: Some(secrets),
             pending: Vec::new(),
         }
+    }
+
+    /// Creates a writer that masks the secrets of this process, including those that are added later.
+    pub const fn following(inner: W) -> Self {
+        Self {
+            inner,
+            secrets: None,
+            pending: Vec::new(),
+        }
+    }
+
+    fn secrets(&self) -> Secrets {
+        self.secrets.clone().unwrap_or_else(super::current)
     }
 }
 
 impl<W: Write> Write for MaskedWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.secrets.is_empty() {
+        let secrets = self.secrets();
+        if secrets.is_empty() && self.pending.is_empty() {
             return self.inner.write(bytes);
         }
         self.pending.extend(bytes);
-        let (masked, settled) = self.secrets.mask_settled(&self.pending);
+        let (masked, settled) = secrets.mask_settled(&self.pending);
         self.pending.drain(..settled);
         self.inner.write_all(&masked)?;
         Ok(bytes.len())
@@ -44,6 +59,6 @@ impl<W: Write> Write for MaskedWriter<W> {
 impl<W: Write> Drop for MaskedWriter<W> {
     fn drop(&mut self) {
         // There is nowhere to report an error.
-        drop(self.inner.write_all(&self.secrets.mask(&self.pending)));
+        drop(self.inner.write_all(&self.secrets().mask(&self.pending)));
     }
 }

@@ -88,7 +88,7 @@ fn a_stream_is_masked_however_it_is_split() {
 #[test]
 fn json_keeps_its_numbers_fields_and_names() {
     let secrets = secrets(&[("P", PASSWORD), ("DB", "postgres"), ("N", "12345"), ("F", "height")]);
-    let secrets = secrets.keeping(["postgres".to_owned()].into_iter());
+    let secrets = secrets.keeping(["postgres".to_owned()].into_iter(), std::iter::empty());
     let value = json!({ "node": "postgres", "height": 12345, "error": "postgres refused", PASSWORD: [PASSWORD] });
     assert_eq!(
         secrets.mask_value(value),
@@ -104,6 +104,114 @@ fn a_password_that_is_a_keyword_leaves_records_readable() {
     let masked = secrets(&[("P", "ready")]).mask_value(vec![Record::Ready, interrupted]);
     let signal = "not <secret:P>".to_owned();
     assert_eq!(masked, [Record::Ready, Record::Interrupted { signal }]);
+}
+
+#[test]
+fn a_password_that_is_a_keyword_does_not_unmask_other_secrets() {
+    let interrupted = |signal: &str| Record::Interrupted {
+        signal: signal.to_owned(),
+    };
+    let secrets = secrets(&[("P", "ready"), ("TOKEN", "Zq8LmN3vX7pR")]);
+    let masked = secrets.mask_value(vec![Record::Ready, interrupted("Zq8LmN3vX7pR")]);
+    assert_eq!(masked, [Record::Ready, interrupted("<secret:TOKEN>")]);
+}
+
+#[test]
+fn a_name_is_not_masked_in_a_key() {
+    let value = json!({ "validator-0": 1, "config/priv_validator_key.json": "validator" });
+    assert_eq!(
+        secrets(&[("KEY", "validator")]).mask_value(value),
+        json!({ "validator-0": 1, "config/priv_validator_key.json": "<secret:KEY>" })
+    );
+}
+
+#[test]
+fn toml_keeps_its_keys_numbers_and_layout() {
+    let secrets = secrets(&[("KEY", "validator"), ("N", "123456"), ("P", "it's \"x\" #1")]);
+    let text = r#"
+[groups.validator] # a validator
+validators = 123456
+"validator-0".a = [1, 'validator', { b = """
+it's "x" #1""" }]
+[[steps]]
+c = 'kept' # "it's \"x\" #1"
+"#;
+    let expected = r#"
+[groups.validator] # a <secret:KEY>
+validators = 123456
+"validator-0".a = [1, "<secret:KEY>", { b = "<secret:P>" }]
+[[steps]]
+c = 'kept' # "<secret:P:json>"
+"#;
+    assert_eq!(secrets.mask_toml(text), expected);
+}
+
+#[test]
+fn a_variable_whose_value_is_a_name_of_the_plan_is_no_secret() {
+    let secrets = Secrets::new([
+        Secret::credential("KEY", "validator"),
+        Secret::credential("PASSWORD", "swordfish"),
+        Secret::credential("TOKEN", "Zq8LmN3vX7pR"),
+        Secret::parameter("DB", "postgres"),
+    ]);
+    let words = ["validator-0", "Zq8LmN3vX7pR", "postgres"].map(str::to_owned);
+    let secrets = secrets.keeping(std::iter::empty(), words.into_iter());
+    assert_eq!(
+        secrets.mask_str("validator swordfish Zq8LmN3vX7pR postgres"),
+        "validator <secret:PASSWORD> <secret:TOKEN> <secret:DB>"
+    );
+}
+
+#[test]
+fn the_credentials_of_a_sent_step_are_found() {
+    let step = json!({ "run": {
+        "command": ["curl", "http://a/b?key=account1 https://me:hunter22@a/b"],
+        "env": { "API_TOKEN": "a1b2c3d4", "KEY": "{{ node.name }}", "MONIKER": "validator" },
+        "headers": { "Authorization": "Bearer e5f6a7b8" },
+        "message": { "key": "account2" },
+    } });
+    let found: BTreeMap<String, String> = credentials::in_step(&step).into_iter().collect();
+    assert_eq!(
+        json!(found),
+        json!({ "API_TOKEN": "a1b2c3d4", "AUTHORIZATION": "Bearer e5f6a7b8", "URL_PASSWORD": "hunter22" })
+    );
+}
+
+#[test]
+fn a_log_masks_a_secret_that_is_added_after_it_was_opened() {
+    let mut masked = Vec::new();
+    let mut writer = MaskedWriter::following(&mut masked);
+    add("LATE_TOKEN", "late-W5nHc2Rk");
+    writer.write_all(b"got late-W5nHc2Rk\n").unwrap();
+    drop(writer);
+    assert_eq!(masked, b"got <secret:LATE_TOKEN>\n");
+}
+
+#[test]
+fn a_saved_plan_has_its_genesis_but_no_other_secret() {
+    use crate::plan::overrides::AccountSource;
+
+    let words = "legal winner thank year wave sausage worth useful legal winner thank yellow";
+    add("SAVED_TOKEN", "saved-J4dPq9Tz");
+    add("SAVED_WALLET", words);
+    let mut plan = Plan {
+        format: crate::STORED_FORMAT,
+        ..Plan::default()
+    };
+    plan.params.insert("token".to_owned(), "saved-J4dPq9Tz".into());
+    for key in ["denom", "database"] {
+        plan.network.config.insert(key.to_owned(), "saved-J4dPq9Tz".into());
+    }
+    let sources = &mut plan.network.overrides.account_sources;
+    sources.insert("alice".to_owned(), AccountSource::Mnemonic(words.to_owned()));
+    plan.saved_from = Some(Box::new(plan.clone()));
+
+    let masked = saved::mask_plan(&plan, |key| key == "denom");
+    let text = serde_json::to_string(&masked).unwrap();
+    assert!(!text.contains("sausage"), "{text}");
+    assert_eq!(text.matches("saved-J4dPq9Tz").count(), 2, "{text}");
+    assert_eq!(masked.network.config["denom"], "saved-J4dPq9Tz");
+    assert_eq!(json!(saved::restore_plan(masked)), json!(plan));
 }
 
 #[test]
@@ -207,6 +315,8 @@ fn the_credentials_inside_a_variable_are_found() {
             &["Gq5sLw8e"],
         ),
         ("http://localhost:26657/a@b", &[]),
+        ("amqp://me:pw@a,amqp://me:hunter22@b", &["//me:pw@", "hunter22"]),
+        ("jdbc:postgresql://db/blocks?user=me&password=hunter22", &["hunter22"]),
     ] {
         assert_eq!(credentials::in_variable(value, false), found);
     }

@@ -19,7 +19,8 @@ pub(super) type Base = Option<&'static dyn Chain>;
 
 /// Returns the keys of the definition in `file`, with those that it inherits.
 pub(super) fn read_definition<'a>(file: &'a Source, out: &mut Reporter<'a>) -> Option<(raw::Definition, Base)> {
-    let (table, base) = merged_table(file, &[], out)?;
+    let mut lineage = Vec::new();
+    let (table, base) = merged_table(file, &mut lineage, out)?;
     let root = raw::Input {
         name: "chain",
         key: file.start..file.start,
@@ -33,14 +34,19 @@ pub(super) fn read_definition<'a>(file: &'a Source, out: &mut Reporter<'a>) -> O
     }
     let mut keys = keys?;
     if let Some(components) = &mut keys.components {
-        // Inherited components start first. Their file was included after the one that extends it.
-        (components.value.0).sort_by_key(|(name, _)| Reverse(out.source.file_at(&name.at).start));
+        // Inherited components start first.
+        components.value.0.sort_by_key(|(name, _)| {
+            let start = out.source.file_at(&name.at).start;
+            Reverse(lineage.iter().position(|file| *file == start))
+        });
     }
     Some((keys, base))
 }
 
-/// Parses `file` and applies its `extends`. `extending` holds the offsets of the files that extend this one.
-fn merged_table<'a>(file: &'a Source, extending: &[usize], out: &mut Reporter<'a>) -> Option<(DeTable<'a>, Base)> {
+/// Parses `file` and applies its `extends`. `lineage` has the offsets of the files that extend this one, and gains
+/// those of `file` and its bases, in this order.
+fn merged_table<'a>(file: &'a Source, lineage: &mut Vec<usize>, out: &mut Reporter<'a>) -> Option<(DeTable<'a>, Base)> {
+    lineage.push(file.start);
     let mut errors = Vec::new();
     let mut own = raw::parse_document(file.padded_text(), &mut errors);
     out.extend(errors);
@@ -65,13 +71,12 @@ fn merged_table<'a>(file: &'a Source, extending: &[usize], out: &mut Reporter<'a
         let chain = find_extensible(&name, &name.at, out)?;
         (include_builtin(chain, out)?, Some(chain))
     };
-    let extending = [extending, &[file.start]].concat();
-    if extending.contains(&parent.start) {
+    if lineage.contains(&parent.start) {
         let message = "this definition extends itself";
         let help = "remove `extends` from one of the files";
         return out.reject(code::DEFINITION, &name.at, message, "forms a cycle", help);
     }
-    let (mut table, inherited) = merged_table(parent, &extending, out)?;
+    let (mut table, inherited) = merged_table(parent, lineage, out)?;
     merge(&mut table, own, "");
     Some((table, base.or(inherited)))
 }

@@ -15,7 +15,7 @@ use trialnet_model::files::text;
 use trialnet_model::record::reading::MetricSelector;
 use trialnet_rpc::prometheus::METRICS;
 use trialnet_rpc::{BEACON, RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
-use trialnet_template::{PLACEHOLDER, Variables};
+use trialnet_template::{PLACEHOLDER, Templates, Variables};
 
 use self::proto::compile_proto;
 use crate::diag::Span;
@@ -281,7 +281,8 @@ fn validate_lookup(
     let rendered = render(&one);
     // A lookup may pick its value from a response that has all of them.
     let is_submission = ["tx", "validator"].contains(&name);
-    if !is_submission && keys.transform.as_ref().is_some_and(|template| template.contains(name)) {
+    let transform = query.request.transform.as_deref().unwrap_or_default();
+    if !is_submission && Templates::of_text(transform).read(name) {
         return Some(query);
     }
     // A template that reads the output of a job or another response may render as a placeholder.

@@ -9,6 +9,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::{Capability, RpcData};
+use trialnet_template::Templates;
 
 use super::operations::validate_operations;
 use super::query::{RequestScope, validate_metric, validate_queries, validate_query};
@@ -67,7 +68,8 @@ pub(in crate::validate) fn check_definition(
         return Some(definition);
     }
     let queries = validate_queries(net, keys.client.as_ref(), keys.queries.as_ref(), span, scope, out)?;
-    let can_send = queries.can_send_tx() || queries.signs_ethereum_txs() && definition.mentions(GENESIS_ALLOC);
+    let can_send = queries.can_send_tx()
+        || queries.signs_ethereum_txs() && Templates::of_definition(&definition).read(GENESIS_ALLOC);
     if definition.blocks_need_txs
         && !can_send
         && let Some(span) = keys.empty_blocks.key_span()

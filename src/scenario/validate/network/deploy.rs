@@ -10,7 +10,7 @@ use trialnet_model::kubernetes::objects::{Change, ComponentImage, DeployedGroup,
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::service::{Service, ServiceStart};
 use trialnet_model::{Keys, LinkFaults, Plan, Start};
-use trialnet_template::{PLACEHOLDER, Variables};
+use trialnet_template::{PLACEHOLDER, Templates, Variables};
 
 use super::kubernetes::check_label_selector;
 use super::manifests::{check_manifest, read_manifests};
@@ -96,15 +96,8 @@ fn deploy_group(
 
 /// Adds the service that serves the genesis, if the objects of a deployed group use its URL.
 pub(super) fn add_genesis_server(plan: &mut Plan) {
-    const VARIABLE: &str = "genesis_url";
     let mut changes = plan.kubernetes.deployed.iter().flat_map(|group| &group.changes);
-    let is_used = changes.any(|change| match change {
-        Change::Apply(texts) => texts
-            .iter()
-            .any(|text| text.read().is_ok_and(|text| text.contains(VARIABLE))),
-        Change::Release { values, .. } | Change::Patch { fields: values, .. } => values.to_string().contains(VARIABLE),
-    });
-    if !is_used {
+    if !changes.any(|change| Templates::of_change(change).read("genesis_url")) {
         return;
     }
     let port = Port {

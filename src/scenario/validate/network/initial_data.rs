@@ -11,6 +11,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::plan::overrides::AccountSource;
+use trialnet_model::plan::secrets::saved::restore_plan;
 use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
 use trialnet_state::{MANIFEST, Manifest, find_rendered_genesis, identify_accounts, visit_saved_files};
 
@@ -75,7 +76,8 @@ pub(super) fn apply_data(net: &mut CheckedNetwork, raw: &raw::Scenario, out: &mu
             "first run only the file that has this path as its `data.save`, or keep a run with `--keep always`; for \
              the data of another tool, use a group's `data`",
         ),
-        Ok(manifest) => {
+        Ok(mut manifest) => {
+            manifest.plan = restore_plan(manifest.plan);
             match find_mismatch(plan, &manifest, chain) {
                 Some(difference) => (
                     difference,

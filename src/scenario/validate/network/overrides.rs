@@ -9,7 +9,7 @@ use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_acco
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;
 use trialnet_model::{Capability, Node};
-use trialnet_template::Variables;
+use trialnet_template::{Templates, Variables};
 
 use super::versions::{check_combined_config, check_config};
 use crate::raw::{self, At, Config, Named, OptionalKey as _};
@@ -51,12 +51,12 @@ pub(super) fn apply_genesis_settings(net: &mut CheckedNetwork, network: &raw::Ne
     check_combined_config(net, fields.flatten().as_ref(), &[[].into()], out);
 }
 
-/// Returns whether the scenario has a chain definition, and a template of it mentions the variable `name`.
+/// Returns whether the scenario has a chain definition, and a template of it reads the variable `name`.
 fn uses_variable(net: &CheckedNetwork, name: &str) -> bool {
-    (net.plan.network.definition.as_ref()).is_some_and(|definition| definition.mentions(name))
+    (net.plan.network.definition.as_ref()).is_some_and(|definition| Templates::of_definition(definition).read(name))
 }
 
-/// Rejects a key that a chain definition would ignore, because no template of it mentions the variable `name`.
+/// Rejects a key that a chain definition would ignore, because no template of it reads the variable `name`.
 fn require_variable<T>(net: &CheckedNetwork, name: &str, key: &At<T>, out: &mut Reporter<'_>) {
     if net.plan.network.definition.is_some() && !uses_variable(net, name) {
         let message = format!("no template of the chain definition uses `{name}`");

@@ -5,7 +5,7 @@ use trialnet_chain::parse_messages;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Messages, format_size};
-use trialnet_template::PLACEHOLDER;
+use trialnet_template::{PLACEHOLDER, track_exposure};
 
 use super::context::StepContext;
 use crate::raw::At;
@@ -18,9 +18,11 @@ pub(super) fn validate_messages(ctx: &StepContext<'_>, message: &At<Value>, out:
         let help = "send a `value`, or call the chain's own tool in a `run` step";
         return out.reject_on_chain(&message.key, "this chain does not take messages as JSON", help);
     }
-    let rendered = check_template(&message.at, ctx.step_variables(None)?.render_json(message), out)?;
+    let variables = ctx.step_variables(None)?;
+    let (rendered, exposure) = track_exposure(|| variables.render_json(message));
+    let rendered = check_template(&message.at, rendered, out)?;
     // An account prints as a table, whose keys must not reach the chain.
-    if rendered.to_string().contains("private_key") && !message.to_string().contains("private_key") {
+    if exposure.has_whole_table {
         let help = "name one of its fields, as in `{{ accounts.bob.address }}`, `{{ nodes[0].operator.address }}` or \
                     `{{ nodes[0].operator.validator_address }}`";
         let text = "the message has a whole account, with its private key";

@@ -8,7 +8,7 @@ use trialnet_model::definition::query::Queries;
 use trialnet_model::plan::inputs::OperationKind;
 use trialnet_model::series::round_to_digits;
 use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
-use trialnet_template::PLACEHOLDER;
+use trialnet_template::{PLACEHOLDER, Templates};
 
 use super::context::StepContext;
 use super::generated::{DEFAULT_GENERATED_RATE, is_generated, validate_generation};
@@ -559,10 +559,10 @@ fn check_call_input(input: Option<&At<String>>, keys: &PresentKeys, out: &mut Re
 /// chain ID for which trialnet signs them.
 fn require_funded_senders(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     require_of_network(net, need::ACCOUNTS, "a transaction", span, out)?;
-    let definition = net.plan.network.definition.as_ref()?;
+    let templates = Templates::of_definition(net.plan.network.definition.as_ref()?);
     let Some(name) = [GENESIS_ALLOC, NETWORK_ID]
         .into_iter()
-        .find(|name| !definition.mentions(name))
+        .find(|name| !templates.read(name))
     else {
         return Some(());
     };

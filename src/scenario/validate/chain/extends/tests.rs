@@ -83,3 +83,24 @@ fn ethereum_divides_its_keys_by_power_and_gives_its_jobs_the_edited_genesis() {
     assert_eq!(genesis(0)["config"]["osakaTime"], addresses.time + 120 + 3 * 8 * 2);
     assert!(genesis(2)["config"]["osakaTime"].is_null() && genesis(2)["config"]["pragueTime"] == 0);
 }
+
+#[test]
+fn inherited_components_start_first_in_any_order_of_the_networks() {
+    let root = tempfile::tempdir().unwrap();
+    let base = "format = 2\nqueries.height = '/#/h'\ncomponents.node = { binary = 'chaind', ports.rpc = 80 }";
+    let indexed = "format = 2\nextends = './base.toml'\ncomponents.indexer.binary = 'indexer'";
+    std::fs::write(root.path().join("base.toml"), base).unwrap();
+    std::fs::write(root.path().join("indexed.toml"), indexed).unwrap();
+    for names in [["base", "indexed"], ["indexed", "base"]] {
+        let networks = names.map(|name| format!("networks.{name} = {{ chain = './{name}.toml', validators = 1 }}\n"));
+        std::fs::write(root.path().join("x.toml"), networks.concat()).unwrap();
+        let plan = crate::load(&root.path().join("x.toml"), &options()).unwrap().plan;
+        let mut networks = plan.networks().iter();
+        let indexed = networks.find(|plan| plan.network_name() == Some("indexed")).unwrap();
+        let components = &indexed.network.definition.as_ref().unwrap().components;
+        assert!(
+            components.iter().map(|one| &one.name).eq(["node", "indexer"]),
+            "{names:?}"
+        );
+    }
+}
