@@ -1,7 +1,8 @@
 //! `commits`: a transaction that a node has accepted is owed a commit, whether a `tx` step or a load has sent it.
 //!
 //! A mempool is not durable and has a size. So the debt is waived if a fault has disturbed the node while the
-//! transaction waited, or if the load has overloaded the chain. The waiver gives the share that was lost.
+//! transaction waited, or if the load has overloaded the chain, so that other transactions had to wait for room in
+//! the blocks. The waiver gives the share that was lost.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +28,9 @@ const MIN_BLOCKS: u64 = 10;
 const MIN_BUSY_BLOCKS: u64 = 5;
 /// The least time that those blocks must take.
 const MIN_BUSY_TIME: Ms = Ms::secs(3);
+/// How many blocks longer than the fastest one a transaction must take to have waited for room. The moment at which it
+/// is sent, and the age of the last poll, each make a difference of one block.
+const MIN_QUEUED_BLOCKS: u64 = 3;
 
 /// Whether the chain owes a commit of a transaction that is in no final block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +39,7 @@ pub enum Debt {
     Overdue,
     /// The chain still has time.
     Open,
-    /// It is overdue, but the chain was busy with the transactions of a load.
+    /// It is overdue, but the transactions of a load were waiting for room in the blocks.
     Overload,
     /// A fault may have removed it from the mempool, or kept it there.
     Fault,
@@ -116,8 +120,8 @@ impl Commits {
         Debt::Overdue
     }
 
-    /// Whether the chain was busy with `load` just before or just after it accepted `tx`, or has worked off a backlog
-    /// since. A chain is busy if at least every second block holds a transaction of the load.
+    /// Whether the transactions of `load` were waiting for a busy chain just before or just after it accepted `tx`, or
+    /// it has worked off a backlog since. A chain is busy if at least every second block holds one of them.
     fn was_overloaded(&self, view: &View, step: &Step, load: &Load, tx: &UncommittedTx) -> bool {
         let track = &view.steps[step.index];
         let commits = track.load().commits_by_height(load);
@@ -129,6 +133,9 @@ impl Commits {
         // Commits that long after the end of the load show a backlog.
         if last_commit > load_end.max(tx.height).saturating_add(shortest) {
             return true;
+        }
+        if track.load().waits.longest_around(tx.height) < usual_wait(view) + MIN_QUEUED_BLOCKS {
+            return false;
         }
         // A sample needs more blocks to show the same rate.
         let length = shortest.max(commits.spacing.saturating_mul(4));
@@ -177,6 +184,13 @@ impl Commits {
             self.obligations.push((None, obligation));
         }
     }
+}
+
+/// Returns how many blocks a transaction takes if there is room for it. The limit applies if a client that trialnet
+/// does not see has filled the blocks from the start.
+fn usual_wait(view: &View) -> u64 {
+    let shortest = view.steps.iter().filter_map(|track| track.load().waits.shortest());
+    shortest.fold(MIN_BLOCKS, u64::min)
 }
 
 /// Returns the `tx` or `load` step with this ID.

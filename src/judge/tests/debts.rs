@@ -17,7 +17,7 @@ fn accept(sim: &Sim) -> UncommittedTx {
     }
 }
 
-fn tx_plan() -> Plan {
+pub(super) fn tx_plan() -> Plan {
     let mut plan = plan(4);
     let tx = Tx {
         id: "t".to_owned(),
@@ -33,6 +33,16 @@ fn tx_plan() -> Plan {
 fn record_uncommitted(sim: &mut Sim, id: &str, tx: UncommittedTx) {
     let id = id.to_owned();
     sim.push(Record::Uncommitted { id, txs: vec![tx] });
+}
+
+/// Records that the latest block holds a tracked transaction of the load, which has waited for this many blocks.
+fn record_wait(sim: &mut Sim, blocks: u64) {
+    sim.push(Record::LoadTxResult {
+        id: "l".to_owned(),
+        height: sim.tip,
+        accepted_height: sim.tip - blocks,
+        succeeded: true,
+    });
 }
 
 #[test]
@@ -122,6 +132,9 @@ fn a_loss_is_a_measurement_only_while_the_chain_is_busy() {
         let mut tx = accept(&load.sim);
         for time in (BLOCK..=20_000).step_by(BLOCK as usize) {
             load.blocks_until(time, usize::from(time <= busy_until), failed(0));
+            if time <= busy_until {
+                record_wait(&mut load.sim, if time < 1000 { 1 } else { 4 });
+            }
             if time <= 10_000 {
                 load.totals(accepted(time / 10));
             }
@@ -134,9 +147,38 @@ fn a_loss_is_a_measurement_only_while_the_chain_is_busy() {
 }
 
 #[test]
+fn a_busy_chain_is_overloaded_only_while_transactions_wait_longer_than_usual() {
+    // Every block holds a transaction. Those in this period wait longer, and one is lost at 8 s.
+    for (usual, longer, period, debt) in [
+        (1, 1, 0..0, Debt::Overdue),
+        (1, 3, 2000..12_000, Debt::Overdue),
+        (1, 4, 2000..12_000, Debt::Overload),
+        (1, 4, 2000..4000, Debt::Overdue),
+        // This chain takes long for every transaction.
+        (5, 7, 2000..12_000, Debt::Overdue),
+        (5, 8, 2000..12_000, Debt::Overload),
+    ] {
+        let mut load = LoadSim::begin(&load_plan());
+        load.at(1000);
+        let mut tx = accept(&load.sim);
+        for time in (1200..=12_000).step_by(BLOCK as usize) {
+            load.blocks_until(time, 1, failed(0)).totals(accepted(time / 10));
+            record_wait(&mut load.sim, if period.contains(&time) { longer } else { usual });
+            if time == 8000 {
+                tx = accept(&load.sim);
+            }
+        }
+        load.at(14_000);
+        assert_eq!(load.sim.judge.debt("l", &tx), debt, "{usual} {longer} {period:?}");
+    }
+}
+
+#[test]
 fn the_waiver_of_an_overload_gives_the_share_that_was_lost() {
     let mut load = LoadSim::begin(&load_plan());
     load.blocks_until(2000, 10, failed(0));
+    record_wait(&mut load.sim, 1);
+    record_wait(&mut load.sim, 5);
     let tx = accept(&load.sim);
     load.blocks_until(4000, 10, failed(0)).totals(accepted(400));
     for _ in 0..8 {
