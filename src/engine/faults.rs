@@ -13,6 +13,7 @@
 mod apply;
 mod changes;
 mod checks;
+mod clocks;
 mod desired;
 mod inject;
 mod latency;

@@ -270,7 +270,14 @@ impl<'a> ProbeChecks<'a> {
             }
             Disruption::Clock(skew) => self.on_each(DesiredNode::responds, |node| {
                 let expected = self.desired.node(node).clock;
-                let previous = expected.with_fault(*skew, self.fault.injected_ms);
+                let previous = match self.fault.adopted_offset_ms {
+                    // The target's clock stays as it is, so the probe tells it apart from one that was set back.
+                    Some(offset) => ClockSkew {
+                        offset_ms: expected.offset_ms - offset,
+                        ..expected
+                    },
+                    None => expected.with_fault(*skew, self.fault.injected_ms),
+                };
                 NodeCheck::Clock { expected, previous }
             }),
             Disruption::Dns(dns) => vec![self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), false))],

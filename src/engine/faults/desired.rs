@@ -149,6 +149,9 @@ impl DesiredState {
         for name in &state.present {
             desired.node_mut(name).run = DesiredRunState::Running;
         }
+        for node in &state.plan.network.nodes {
+            desired.node_mut(&node.name).clock.offset_ms = state.clock_offset_ms;
+        }
         for fault in state.active.iter().filter(|fault| include(fault)) {
             for name in fault.remaining_targets() {
                 desired.node_mut(&name).add(&name, fault);

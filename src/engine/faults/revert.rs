@@ -6,9 +6,10 @@ use backon::Retryable as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::record::FaultState;
+use trialnet_model::fault::clock::format_offset;
 use trialnet_model::record::evidence::{Evidence, describe_masking};
 use trialnet_model::record::process::Replacement;
+use trialnet_model::record::{FaultState, Record};
 use trialnet_model::{Disruption, Ms, NodeName};
 use trialnet_tasks::{join_all, try_join_all};
 
@@ -20,7 +21,7 @@ use super::queue::Ticket;
 use super::state::{ActiveFault, State};
 use super::{FaultController, FaultError, Outcome};
 use crate::backend::ProcessOp;
-use crate::probe::{VERIFY_TIMEOUT, poll_probe};
+use crate::probe::{VERIFY_TIMEOUT, poll_probe, unix_ms};
 
 /// The timeout for reverting faults before teardown.
 pub(crate) const RELEASE_TIMEOUT: Ms = Ms::secs(5);
@@ -33,6 +34,8 @@ const REVERT_BACKOFF: Ms = Ms(300);
 struct Revert {
     fault: ActiveFault,
     desired: DesiredState,
+    /// The nodes to bring into the desired state.
+    nodes: Vec<NodeName>,
     ticket: Ticket,
     /// The nodes that this revert resumes and must then tell to stop misbehaving, because their `misbehave` fault ended
     /// while they were paused.
@@ -89,7 +92,7 @@ impl FaultController {
 
     /// Removes a fault from the active faults, and queues its revert. Returns `None` if the fault has already ended.
     fn begin_revert(&self, state: &mut State, id: &str) -> Option<Revert> {
-        let Some(fault) = state.remove(id) else {
+        let Some(fault) = state.remove_for_revert(id, unix_ms()) else {
             let targets = state.plan.fault(id).map_or(&[][..], |fault| fault.targets.nodes());
             self.engine.record_fault(id, FaultState::AlreadyEnded, targets, "");
             return None;
@@ -106,8 +109,16 @@ impl FaultController {
         }
         let mut misbehaving = desired.select(&fault.targets, |node| fault.impact.pauses() && node.is_running());
         misbehaving.retain(|node| state.still_misbehaving.remove(node));
+        let (nodes, ticket) = if fault.adopted_offset_ms.is_some() {
+            let nodes = state.nodes_with_clocks();
+            let ticket = state.queues.enter_nodes(&nodes);
+            (nodes, ticket)
+        } else {
+            (fault.targets.clone(), state.ticket(&fault))
+        };
         Some(Revert {
-            ticket: state.ticket(&fault),
+            nodes,
+            ticket,
             fault,
             desired,
             misbehaving,
@@ -126,7 +137,7 @@ impl FaultController {
         let _ticket = revert.ticket.wait().await;
         self.verify_disks_affected(&fault, &revert.desired).await;
         let result = retry_revert(fault.id(), || async {
-            self.injector.restore(&fault, &fault.targets, &revert.desired).await?;
+            self.injector.restore(&fault, &revert.nodes, &revert.desired).await?;
             self.injector.clear_misbehavior(&misbehaving).await
         });
         let result = result.await;
@@ -134,6 +145,13 @@ impl FaultController {
         // Kubernetes reverts such a fault, and only the probe shows when it has.
         if result.is_ok() && !fault.auto_restarts {
             self.record(&fault, FaultState::Reverted, "");
+        }
+        if let Some(offset) = fault.adopted_offset_ms {
+            self.engine.record(Record::Warning(format!(
+                "the chain's time may have followed the clocks of \"{}\", so all nodes keep their offset of {}",
+                fault.id(),
+                format_offset(offset)
+            )));
         }
         self.reapply_misbehavior(if fault.impact.terminates_processes() {
             &fault.targets

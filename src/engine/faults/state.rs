@@ -49,6 +49,8 @@ pub(super) struct ActiveFault {
     pub(super) masked: bool,
     /// The Unix time of the injection, in milliseconds, from which a clock drifts.
     pub(super) injected_ms: i64,
+    /// Once the revert of a clock skew has begun: the offset that all nodes get instead, if the chain has adopted it.
+    pub(super) adopted_offset_ms: Option<i64>,
     /// The height that the nodes that the fault started must reach before its revert, if they could not catch up then.
     pub(super) catch_up_goal: Option<u64>,
     pub(super) expires: Option<Instant>,
@@ -92,6 +94,7 @@ impl ActiveFault {
             masked: false,
             catch_up_goal: None,
             injected_ms: crate::probe::unix_ms(),
+            adopted_offset_ms: None,
             expires: None,
             ended: CancellationToken::new(),
         }
@@ -163,6 +166,8 @@ pub(super) struct State {
     pub(super) present: BTreeSet<NodeName>,
     /// The nodes that were paused when their `misbehave` fault ended. Their misbehavior is cleared when they resume.
     pub(super) still_misbehaving: BTreeSet<NodeName>,
+    /// How far the clocks of all nodes are ahead without a fault, because the chain has adopted earlier skews.
+    pub(super) clock_offset_ms: i64,
     pub(super) queues: Queues,
 }
 
@@ -182,6 +187,7 @@ impl State {
             reverting: Vec::new(),
             present,
             still_misbehaving: BTreeSet::new(),
+            clock_offset_ms: 0,
             queues: Queues::default(),
         }
     }

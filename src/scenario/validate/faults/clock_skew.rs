@@ -8,7 +8,8 @@ use super::prelude::*;
 const OFFSETS: std::ops::RangeInclusive<Ms> = Ms(200)..=Ms::secs(10 * 365 * 86_400);
 
 tables! {
-    /// Sets the wall clock of nodes ahead or back, or makes it drift. The revert steps the clock to the true time.
+    /// Sets the wall clock of nodes ahead or back, or makes it drift. The revert steps the clock to the true time or,
+    /// if the chain's time may have followed it far ahead, sets all other clocks ahead too.
     /// Requires Linux on x86-64.
     Skew "`clock_skew`" {
         /// How far the clock is ahead, such as "1m", or behind, such as "-1m". At least 200ms.
