@@ -21,6 +21,8 @@ use crate::steps::Loads;
 const CONCURRENT_NODES: usize = 32;
 /// The first and the longest pause before the audit asks again for data that it could not read.
 const RETRY_PAUSES: (Ms, Ms) = (Ms(20), Ms(250));
+/// How long the audit of a failed run may make no progress. A node must lack a block for five seconds to have lost it.
+const PATIENCE_AFTER_FAILURE: Ms = Ms::secs(7);
 /// How long the record of an exit may follow the response to the request that stopped the process.
 const EXIT_RECORD_TIMEOUT: Ms = Ms::secs(10);
 /// How long a node of a failed run may take to report its consensus round.
@@ -41,7 +43,7 @@ impl<'a> ClosingAudit<'a> {
     pub(crate) async fn run(&self) {
         self.network.engine.record(Record::Phase(Phase::Auditing));
         record_uncommitted(self.network).await;
-        self.audit_blocks().await;
+        self.audit_blocks(self.network.plan.timeouts.settle).await;
         self.audit_transactions().await;
         self.network
             .engine
@@ -49,9 +51,19 @@ impl<'a> ClosingAudit<'a> {
             .await;
     }
 
-    /// Reads headers and application states until none is missing, or until `timeouts.settle` has passed without any
-    /// progress.
-    async fn audit_blocks(&self) {
+    /// Reads what the nodes of a run that has ended early still serve, with its faults in place.
+    pub(crate) async fn run_after_failure(&self) {
+        let engine = &self.network.engine;
+        engine.record(Record::AuditAfterFailure);
+        self.audit_blocks(PATIENCE_AFTER_FAILURE).await;
+        // Separated miners need not have each other's transactions.
+        if !engine.query(|judge| judge.view().may_be_separated()).await {
+            self.audit_transactions().await;
+        }
+    }
+
+    /// Reads headers and application states until none is missing, or until `patience` has passed without any progress.
+    async fn audit_blocks(&self, patience: Ms) {
         let validators = validators(
             &self.network.plan,
             self.network.chain,
@@ -73,7 +85,7 @@ impl<'a> ClosingAudit<'a> {
             if current != previous {
                 previous = current;
                 progressed = Instant::now();
-            } else if progressed.elapsed() > self.network.plan.timeouts.settle.duration() {
+            } else if progressed.elapsed() > patience.duration() {
                 return;
             } else {
                 sleep(pause.duration()).await;

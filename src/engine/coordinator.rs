@@ -35,6 +35,8 @@ struct Member {
     stage: Stage,
     /// The last stage in which the network has work of its own.
     last_work: Stage,
+    /// Whether the network's plan has an `outcome`.
+    has_outcome: bool,
     has_failed: bool,
     /// Whether the network had not failed when its judge stopped evaluating observations.
     has_passed: bool,
@@ -81,6 +83,7 @@ impl Coordinator {
                 .chain(until_audit)
                 .max()
                 .unwrap_or(Stage::Running),
+            has_outcome: plan.outcome.is_some(),
             has_failed: false,
             has_passed: false,
             is_held: false,
@@ -114,6 +117,10 @@ impl Coordinator {
     /// Tells the other networks that this one has been judged to its end without a failure.
     pub(crate) fn mark_passed(&self) {
         self.update(|own| own.has_passed = true);
+    }
+
+    pub(crate) fn has_any_outcome(&self) -> bool {
+        self.members.borrow().iter().any(|member| member.has_outcome)
     }
 
     pub(crate) fn have_all_passed(&self) -> bool {

@@ -1,7 +1,7 @@
 //! The phases of a run: prepare, start the nodes, run the steps, wait for recovery, audit the nodes, and tear down.
 //!
-//! A failed invariant or an infrastructure error ends the run at once, because waiting adds no evidence. The teardown
-//! follows on every path.
+//! A failed invariant or an infrastructure error ends the run at once, because waiting adds no evidence. If the
+//! scenario expects a failure, the nodes are still audited. The teardown follows on every path.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -148,6 +148,7 @@ impl RunDriver {
             self.coordinator.fail();
         }
         let is_complete = matches!(ended, Some(Ok(Ok(()))));
+        let has_failed = matches!(ended, Some(Ok(Err(_))));
         match ended {
             None => self.engine.record(Record::Interrupted {
                 signal: match self.control.interrupted.is_cancelled() {
@@ -163,6 +164,9 @@ impl RunDriver {
         let before_teardown = async {
             self.collect_evidence(resources, is_complete).await;
             let _late = timeout(RECHECK_TIMEOUT.duration(), self.recheck_faults()).await;
+            if has_failed {
+                Box::pin(self.audit_expected_failure()).await;
+            }
         };
         self.cancel.stop.run_until_cancelled(Box::pin(before_teardown)).await;
         Box::pin(self.tear_down(is_complete)).await
@@ -242,6 +246,18 @@ impl RunDriver {
         }
     }
 
+    /// Audits the nodes of a scenario that expects a failure, which would otherwise hide a violation of safety.
+    async fn audit_expected_failure(&self) {
+        if let Some(network) = self.network.get()
+            && self.was_ready.load(Ordering::Relaxed)
+            && (self.plan.outcome.is_some() || self.coordinator.has_any_outcome())
+        {
+            let limit = self.plan.timeouts.settle + self.plan.timeouts.run;
+            let audit = ClosingAudit::new(network, &self.loads);
+            let _late = timeout(limit.duration(), audit.run_after_failure()).await;
+        }
+    }
+
     async fn run_phases(self: Arc<Self>) -> Result<(), Abort> {
         let (engine, timeouts) = (&self.engine, &self.plan.timeouts);
         let inbox = self.control.take_inbox();
@@ -279,6 +295,8 @@ impl RunDriver {
         let is_settled = |judge: &Judge| judge.view().is_settled() || judge.is_settle_over();
         engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
         Box::pin(self.loads.settle_debts(&network)).await;
+        engine.record(Record::CommitsAwaited);
+        engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
         usage::measure_data(&network).await;
         Box::pin(crate::ibc::audit_escrows(&network, &environment)).await;
         let _late = timeout(

@@ -24,8 +24,12 @@ pub(crate) mod steps;
 mod transactions;
 mod workload;
 
+use trialnet_model::record::Record;
+
 use crate::check::Check;
 use crate::expect::Expectations;
+use crate::ledger::Ledger;
+use crate::view::View;
 
 /// All checks. Those that tell the engine what to wait for have a field of their own.
 #[derive(Clone, Debug)]
@@ -69,6 +73,17 @@ impl Checks {
             recovery: recovery::Recovery::default(),
             shutdown: shutdown::Shutdown::default(),
         }
+    }
+
+    /// Passes a record of the audit that follows a failure to the invariants that get no records of a closed run.
+    /// Only violations of safety count, because the failure may account for anything else.
+    pub(crate) fn observe_safety(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
+        ledger.keep_only_safety(true);
+        self.agreement.observe(view, record, ledger);
+        for check in self.others.iter_mut().filter(|check| !check.judges_teardown()) {
+            check.observe(view, record, ledger);
+        }
+        ledger.keep_only_safety(false);
     }
 
     /// Returns the checks in the order of the report.

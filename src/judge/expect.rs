@@ -126,7 +126,8 @@ impl Check for Expectations {
             return;
         }
         // The record that begins the teardown still goes to every rule, because it ends a `never` window.
-        let is_teardown = view.run.closed().is_some() && *record != Record::Phase(Phase::TearingDown);
+        let closes = *record == Record::Phase(Phase::TearingDown) && view.run.closed() == Some(view.run.now());
+        let is_teardown = view.run.closed().is_some() && !closes;
         for (&step, rule) in &mut self.open {
             // A node may still write a forbidden line while it shuts down.
             if is_teardown && !view.run.expectation(step).is_some_and(forbids_line) {

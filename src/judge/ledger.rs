@@ -111,6 +111,7 @@ pub(crate) struct Ledger {
     accounts: BTreeMap<CheckId, Account>,
     findings: Findings,
     declared_failures: DeclaredFailures,
+    keeps_only_safety: bool,
 }
 
 /// The evaluations and the findings of one check.
@@ -125,6 +126,15 @@ impl Ledger {
     /// Collects the excuses that `record` shows, before the checks get it.
     pub(crate) fn observe(&mut self, view: &View, record: &Record) {
         self.findings.observe(view, record);
+    }
+
+    /// Sets whether to discard all findings but violations of safety.
+    pub(crate) const fn keep_only_safety(&mut self, keeps_only_safety: bool) {
+        self.keeps_only_safety = keeps_only_safety;
+    }
+
+    fn discards(&self, draft: &DraftFinding) -> bool {
+        self.keeps_only_safety && draft.class != Class::SafetyViolated
     }
 
     /// Records an evaluation of `check` on `subject`.
@@ -162,6 +172,9 @@ impl Ledger {
     /// Stores a finding that fails `check`, or that leaves it unchecked, unless the check is disabled. Returns the
     /// finding's excuse.
     pub(crate) fn report(&mut self, view: &View, check: CheckId, draft: DraftFinding) -> Option<Excuse> {
+        if self.discards(&draft) {
+            return None;
+        }
         if let Some(invariant) = check.invariant()
             && view.run.is_disabled(invariant)
         {
@@ -222,7 +235,9 @@ impl Ledger {
 
     /// Stores a finding about the run that belongs to no check, such as an error of the backend.
     pub(crate) fn report_on_run(&mut self, view: &View, draft: DraftFinding) {
-        self.findings.add(view, draft);
+        if !self.discards(&draft) {
+            self.findings.add(view, draft);
+        }
     }
 
     /// Returns the start of the timeout of a lasting failure, such as a stall, that began at `began`; `None` if that

@@ -36,7 +36,7 @@ use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::error::InfraError;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::record::tx::UncommittedTx;
-use trialnet_model::record::{AuditRequest, Record, TimedRecord};
+use trialnet_model::record::{AuditRequest, Phase, Record, TimedRecord};
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Ms, NodeName, Plan};
@@ -81,6 +81,9 @@ impl Judge {
     /// A recurring problem is returned only the first time. [`Judge::report`] counts the repetitions, and may blame a
     /// different node for a hash conflict, or apply an excuse that was measured later.
     pub fn feed(&mut self, record: &TimedRecord) -> Vec<Finding> {
+        if record.record == Record::AuditAfterFailure {
+            return self.begin_audit_after_failure(record.at);
+        }
         // Read before the record is applied, so that every check still gets the record that closes the run.
         let was_closed = self.view.run.closed().is_some();
         let had_ended = self.view.run.ended().is_some();
@@ -91,6 +94,9 @@ impl Judge {
             if !was_closed || check.judges_teardown() {
                 check.observe(&self.view, record, &mut self.ledger);
             }
+        }
+        if self.view.run.audits_after_failure() {
+            self.checks.observe_safety(&self.view, record, &mut self.ledger);
         }
         if !was_closed {
             let Checks {
@@ -111,6 +117,17 @@ impl Judge {
         new.retain(|entry| !self.ledger.findings().has_same(&entry.draft));
         new.extend(self.ledger.take_new_findings());
         new.iter().map(|entry| to_finding(&self.view, entry)).collect()
+    }
+
+    /// Closes the run as its teardown would, so that the time of the audit changes no other result, and then begins the
+    /// audit. Returns the new findings.
+    fn begin_audit_after_failure(&mut self, at: Ms) -> Vec<Finding> {
+        let mut new = Vec::new();
+        for phase in [Phase::TearingDown, Phase::Auditing] {
+            let record = Record::Phase(phase);
+            new.extend(self.feed(&TimedRecord { at, record }));
+        }
+        new
     }
 
     /// Adds a finding for each unchecked obligation, unless a failure already explains why evidence is missing.
@@ -226,8 +243,9 @@ impl Judge {
     #[must_use]
     pub fn audit_requests(&self) -> Vec<AuditRequest> {
         let mut requests = self.checks.agreement.audit_requests(&self.view);
-        // A node that is down has its finding, and the audit would wait for it in vain.
+        // The audit would wait in vain for a node that is down. It has its finding, or its fault is still active.
         requests.retain(|request| match self.view.nodes.id_of(&request.node) {
+            Some(_) if self.view.run.audits_after_failure() => self.view.can_be_read(&request.node),
             Some(node) => !self.ledger.reports_down(&self.view, node),
             None => true,
         });

@@ -119,7 +119,8 @@ fn find_mismatch(outcome: &Outcome, plan: &Plan, report: &Report) -> Option<Outc
 }
 
 /// Returns a failure of the chain that has the code of the `outcome`, or else its verdict, but is another bug: it is
-/// on another node than the named one or, if the `outcome` identifies no finding, no step can have caused it.
+/// on another node than the named one or, if the `outcome` identifies no finding, no step can have caused it. Any
+/// violation of safety on another node than the named one is another bug too.
 fn find_undeclared(outcome: &Outcome, plan: &Plan, report: &Report) -> Option<OutcomeMismatch> {
     for finding in report
         .findings
@@ -127,7 +128,8 @@ fn find_undeclared(outcome: &Outcome, plan: &Plan, report: &Report) -> Option<Ou
         .filter(|finding| finding.class < Class::Infrastructure)
     {
         let has_code = outcome.code.as_ref().map(|code| finding.code == code.as_str());
-        if !has_code.unwrap_or(finding.class == outcome.verdict) {
+        let is_alike = has_code.unwrap_or(finding.class == outcome.verdict);
+        if !is_alike && finding.class != Class::SafetyViolated {
             continue;
         }
         let code = finding.code.to_string();
@@ -135,7 +137,7 @@ fn find_undeclared(outcome: &Outcome, plan: &Plan, report: &Report) -> Option<Ou
             (Some(named), Some(node)) if named != Outcome::ANY_NODE && named != node => {
                 return Some(OutcomeMismatch::AdditionalFinding(code, place(finding)));
             }
-            (None, _) if outcome.message_contains.is_none() && !follows_step(finding, plan, report) => {
+            (None, _) if is_alike && outcome.message_contains.is_none() && !follows_step(finding, plan, report) => {
                 return Some(OutcomeMismatch::Unprovoked(code, place(finding)));
             }
             _ => {}
@@ -232,6 +234,25 @@ mod tests {
         let both = [Some("validator-2"), Some("full-0")];
         assert!(!accepts(json!({ "node": "validator-2" }), 3, &both));
         assert!(accepts(json!({ "node": "any" }), 3, &both));
+    }
+
+    #[test]
+    fn an_expected_violation_of_safety_covers_no_other_one_on_another_node() {
+        let outcome = json!({ "verdict": "safety-violated", "code": "safety/fork", "node": "validator-2" });
+        for (node, is_accepted) in [("validator-2", true), ("full-0", false)] {
+            let mut report = sample::violated();
+            let on = |code, node: &str| Finding {
+                code,
+                node: Some(node.to_owned()),
+                ..sample::fork()
+            };
+            report.findings = vec![
+                on(FindingCode::SafetyFork, "validator-2"),
+                on(FindingCode::SafetyTxLost, node),
+            ];
+            let mismatch = find_mismatch(&from_value(outcome.clone()).unwrap(), &sample::plan(), &report);
+            assert_eq!(mismatch.is_none(), is_accepted, "{node}");
+        }
     }
 
     #[test]

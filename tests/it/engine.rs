@@ -16,6 +16,7 @@ mod membership;
 mod networks;
 mod observer;
 mod on_restart;
+mod outcome;
 mod pod_faults;
 mod process_faults;
 mod read_only;

@@ -150,7 +150,7 @@ impl Replicas {
 
     /// Starts the process of a node whose data reaches up to `height`. The mempool is not stored.
     pub(crate) fn start(&mut self, node: usize, height: u64) {
-        self.nodes[node].repair_states();
+        self.nodes[node].repair();
         self.truncate(node, height);
         let replica = &mut self.nodes[node];
         replica.mempool.clear();
@@ -237,7 +237,7 @@ impl Replicas {
     }
 
     fn may_build(&self, leader: usize, side: &[usize], has_quorum: bool) -> bool {
-        if self.nodes[leader].has(Quirk::Stalls) || self.needs_txs && self.due_txs(leader).is_empty() {
+        if self.nodes[leader].has_halted() || self.needs_txs && self.due_txs(leader).is_empty() {
             return false;
         }
         match self.consensus {

@@ -1,4 +1,7 @@
-//! `recovery`: the targets of each chaos fault catch up after its revert, and all nodes do so after the last step.
+//! `recovery`: the targets of each chaos fault catch up after its revert, no node stays stuck during the steps, and all
+//! nodes catch up after the last step.
+
+mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +10,7 @@ use trialnet_model::duration::format_duration;
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::{Invariant, Ms};
 
+use self::stuck::StuckNodes;
 use crate::check::{Check, CheckId};
 use crate::draft::{DraftFinding, Symptom};
 use crate::ledger::{Evaluation, Ledger};
@@ -22,6 +26,7 @@ use crate::view::settle::Settling;
 pub(crate) struct Recovery {
     /// The chaos faults whose deadline has been checked.
     judged_faults: BTreeSet<FaultId>,
+    stuck: StuckNodes,
     /// Whether a deadline of the final recovery has expired.
     expired: bool,
     /// After the last step: the final height of each node, and when it last grew.
@@ -43,9 +48,13 @@ impl Check for Recovery {
                 report_chaos_targets(view, fault, ledger);
             }
         }
-        let Some(since) = view.settle.catch_up().map(|catch_up| catch_up.since()) else {
-            return;
+        let Some(since) = view.settle.since() else {
+            return self.stuck.observe(view, ledger);
         };
+        // The wait for a block after the last transaction has a deadline of its own.
+        if *record == Record::CommitsAwaited && view.settle.last_tx_height().is_some() {
+            self.expired = false;
+        }
         if let Some((node, _)) = view.new_sample() {
             let height = view.chain.final_height_of(&view.nodes, node);
             let (last_height, grew) = self.finalized.entry(node).or_insert((height, since));
@@ -66,10 +75,7 @@ impl Check for Recovery {
     }
 
     fn deadlines(&self, view: &View, _: &Ledger) -> Vec<Ms> {
-        let settle = view
-            .settle
-            .catch_up()
-            .map(|catch_up| catch_up.since() + view.run.plan().timeouts.settle);
+        let settle = view.settle.since().map(|since| since + view.run.plan().timeouts.settle);
         view.faults
             .current()
             .filter_map(|tracked| self.chaos_deadline(view, tracked.id()))

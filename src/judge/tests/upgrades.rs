@@ -748,6 +748,48 @@ fn a_crash_loop_is_a_halt_if_its_cause_is_the_halt_height() {
     }
 }
 
+/// Only the first step's nodes have got the new version at the plan's height, at which node 3 halts and keeps running.
+#[test]
+fn a_halt_for_a_plan_is_expected_until_the_nodes_own_upgrade() {
+    for (later, line, stalled, lagging) in [
+        (&[3][..], "halt at 2.", 3, None),
+        (&[4], "halt at 2.", 3, Some("validator-3")),
+        (&[3], "out of gas", 3, Some("validator-3")),
+        // The other nodes of its batch must go on.
+        (&[3, 4], "halt at 2.", 3, None),
+        (&[3, 4], "halt at 2.", 4, Some("validator-4")),
+    ] {
+        let mut upgrade = upgrade(&[later]);
+        upgrade.halt_messages = vec!["halt at {height}.".to_owned()];
+        let mut plan = plan(7);
+        plan.step(Some("roll"), Action::Upgrade(upgrade));
+        let mut sim = Sim::up(&plan);
+        sim.push(Record::Proposal {
+            id: "earlier".to_owned(),
+            plan: "v2".to_owned(),
+            height: 2,
+            state: ProposalState::Passed,
+        });
+        log_line(&mut sim, 3, "FAILURE", line);
+        sim.mode[3] = Mode::Stalled;
+        sim.mode[stalled] = Mode::Stalled;
+        sim.run(8000);
+        let nodes: Vec<_> = sim.findings.iter().map(|finding| finding.node.as_deref()).collect();
+        assert_eq!(nodes, Vec::from_iter(lagging.map(Some)), "{later:?} {line}");
+        if lagging.is_some() {
+            continue;
+        }
+        assert!(sim.judge.view().are_free(&names(later)));
+        sim.began(0);
+        sim.stop_batch("roll.1", later, false);
+        sim.start_batch("roll.1", later, false);
+        sim.run(2000);
+        sim.pass_gate(later, false);
+        sim.ended(0);
+        assert_passed(&sim.finish());
+    }
+}
+
 /// A node that missed an upgrade exits when it syncs to the plan's height.
 #[test]
 fn an_exit_at_the_height_of_a_plan_is_expected_if_the_node_is_upgraded_later() {

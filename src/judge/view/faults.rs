@@ -132,6 +132,11 @@ impl Faults {
         self.active_repetition(run, id).is_none()
     }
 
+    /// Whether an `expect.recovery` step judges the recovery from the fault `tracked`.
+    pub(super) fn has_recovery_step(&self, tracked: &FaultTrack) -> bool {
+        self.with_recovery_step.contains(tracked.first_id())
+    }
+
     /// Returns the IDs of the active faults.
     pub(crate) fn active_ids(&self) -> Vec<String> {
         let active = self.current().filter(|tracked| tracked.is_declared());

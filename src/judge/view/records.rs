@@ -28,7 +28,7 @@ impl View {
         let late = self.expire_joining();
         self.refresh_quorum(&late);
         self.run.on_record(record, self.chain.quorum_height());
-        if self.run.closed().is_none() {
+        if self.run.closed().is_none() || self.run.audits_after_failure() {
             match observed {
                 Some(node) => self.observe_node(node, record),
                 None => self.observe_network(record),
@@ -135,6 +135,7 @@ impl View {
                 self.faults.mark_ending(&self.run, |_| true);
                 self.settle.begin(&self.run, &self.chain, &self.steps);
             }
+            Record::CommitsAwaited => self.settle.await_block_after_txs(&self.run, &self.chain, &self.txs),
             Record::StepSent(_) => {
                 self.steps.push();
                 let plan = self.run.plan();
@@ -166,6 +167,7 @@ impl View {
                         .on_line(&self.run, node_id, pattern, line, written.unwrap_or(self.run.now()));
                     if self.run.closed().is_none() {
                         self.attribute_configured_halt(node_id);
+                        self.attribute_plan_halt_of(node_id, line);
                     }
                 }
             }

@@ -3,6 +3,7 @@
 mod convergence;
 pub(crate) mod gate;
 mod settling;
+mod stuck;
 
 use trialnet_model::Invariant;
 

@@ -28,6 +28,8 @@ pub(crate) struct Run {
     auditing: Option<Ms>,
     /// When the teardown began. Later responses of the nodes are ignored.
     closed: Option<Ms>,
+    /// Whether the nodes are being audited although the run is closed, because it has ended with a failure.
+    audits_after_failure: bool,
     ended: Option<Ms>,
     interrupted: bool,
     /// The other network of the scenario whose failure ended this network's run early, if any.
@@ -114,6 +116,10 @@ impl Run {
         self.closed
     }
 
+    pub(crate) const fn audits_after_failure(&self) -> bool {
+        self.audits_after_failure
+    }
+
     pub(crate) const fn ended(&self) -> Option<Ms> {
         self.ended
     }
@@ -150,8 +156,12 @@ impl Run {
                 self.ready_height = quorum_height;
             }
             Record::Phase(Phase::Settling) => self.settling = self.settling.or(now),
+            Record::Phase(Phase::Auditing) if self.closed.is_some() => self.audits_after_failure = true,
             Record::Phase(Phase::Auditing) => self.auditing = self.auditing.or(now),
-            Record::Phase(Phase::TearingDown) => self.closed = self.closed.or(now),
+            Record::Phase(Phase::TearingDown) => {
+                self.closed = self.closed.or(now);
+                self.audits_after_failure = false;
+            }
             Record::End => self.ended = self.ended.or(now),
             Record::BinaryVersion { name, reported } => {
                 self.binary_versions.insert(name.clone(), reported.clone());

@@ -1,8 +1,8 @@
-//! The final recovery: after the last step, all faults must be reverted, all nodes must catch up, and the blocks of
-//! the steps must become final.
+//! The final recovery: after the last step, all faults must be reverted, all nodes must catch up, the blocks of the
+//! steps must become final, and a block must follow the last transaction.
 
-use trialnet_model::Ms;
 use trialnet_model::record::Record;
+use trialnet_model::{Action, Ms};
 
 use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
@@ -10,6 +10,7 @@ use crate::view::nodes::NodeId;
 use crate::view::quiet_period::{QuietPeriod, is_quiet};
 use crate::view::run::Run;
 use crate::view::steps::Steps;
+use crate::view::txs::Txs;
 
 /// The state of the final recovery.
 #[derive(Clone, Debug, Default)]
@@ -20,6 +21,9 @@ pub(crate) struct Settle {
     goal: Option<u64>,
     /// `None` before the network is ready, and after the last step if the nodes must show their recovery anew.
     quiet: Option<QuietPeriod>,
+    /// The height of the last block with a transaction, and when the wait for a further block began. `None` until the
+    /// engine has stopped waiting for commits, and if there was no transaction.
+    last_tx: Option<(u64, Ms)>,
 }
 
 /// How far a node is in the final recovery.
@@ -33,6 +37,8 @@ pub(crate) enum Settling {
     Converging(u64),
     /// The validator must sign a block above this height.
     Signing(u64),
+    /// The node must pass this height, at which the last transaction was committed.
+    PassingLastTx(u64),
     /// The block at this height must become final on the node.
     Finalizing(u64),
     /// The node has the blocks, but must stop syncing or find a peer.
@@ -47,6 +53,37 @@ impl Settle {
 
     pub(crate) const fn goal(&self) -> Option<u64> {
         self.goal
+    }
+
+    /// Returns when the latest wait of the final recovery began; `None` during the steps.
+    pub(crate) fn since(&self) -> Option<Ms> {
+        let since = self.catch_up.as_ref()?.since();
+        Some(self.last_tx.map_or(since, |(_, began)| began.max(since)))
+    }
+
+    /// Returns the height of the last transaction, once the nodes must pass it.
+    pub(crate) fn last_tx_height(&self) -> Option<u64> {
+        self.last_tx.map(|(height, _)| height)
+    }
+
+    /// Begins the wait for a block after the last transaction, which may have halted the chain.
+    pub(super) fn await_block_after_txs(&mut self, run: &Run, chain: &Chain, txs: &Txs) {
+        let mut heights = Vec::new();
+        for step in &run.plan().steps {
+            // Any block so far may hold a transaction whose commit is unknown. Those of a load are only sampled.
+            match &step.action {
+                Action::Load(_) => heights.push(chain.max_height()),
+                Action::Tx(tx) => {
+                    if let Some(track) = txs.by_id().get(&tx.id).filter(|track| track.was_accepted()) {
+                        heights.push(track.height().unwrap_or(chain.max_height()));
+                    }
+                }
+                _ => {}
+            }
+        }
+        if let Some(height) = heights.into_iter().max() {
+            self.last_tx = Some((height.min(chain.highest_possible_height(run)), run.now()));
+        }
     }
 
     /// Begins a new quiet period if `record` shows an action during the steps.

@@ -37,6 +37,15 @@ impl TxTrack {
         &self.committed
     }
 
+    pub(super) const fn was_accepted(&self) -> bool {
+        !self.hash.is_empty()
+    }
+
+    /// Returns the greatest height at which a node has reported the commit.
+    pub(super) fn height(&self) -> Option<u64> {
+        self.committed.values().map(|(height, _)| *height).max()
+    }
+
     pub(crate) fn hash(&self) -> &str {
         &self.hash
     }

@@ -10,7 +10,6 @@ use trialnet_model::{Ms, NodeName};
 
 use crate::text::join_list;
 use crate::view::chain::Chain;
-use crate::view::faults::Faults;
 use crate::view::nodes::{NodeId, Nodes};
 use crate::view::run::Run;
 
@@ -140,16 +139,9 @@ impl Upgrades {
         }
     }
 
-    /// If `exit` shows that `node` has synced to the height of an upgrade plan, returns the fault ID of the node's
-    /// next upgrade, which accounts for the exit.
-    pub(super) fn find_batch_for_exit(&self, run: &Run, faults: &Faults, node: NodeId, exit: &str) -> Option<String> {
-        if !self.reached.values().any(|height| run.reports_halt(exit, *height)) {
-            return None;
-        }
-        let batches = run.plan().upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
-        let mut tracks = batches.filter_map(|batch| faults.find(&batch.forward.id));
-        let next = tracks.find(|tracked| tracked.targets().contains(&node) && tracked.reverted().is_none())?;
-        Some(next.fault().id.clone())
+    /// Returns the height of the upgrade plan at which a node has halted, if the message `text` reports such a halt.
+    pub(super) fn find_plan_halt(&self, run: &Run, text: &str) -> Option<u64> {
+        self.proposed_heights().find(|height| run.reports_halt(text, *height))
     }
 
     /// Returns the heights of the upgrade proposals that have passed.

@@ -191,12 +191,16 @@ fn upgrade_outages<'a>(plan: &Plan, step: &Step, upgrade: &Upgrade) -> Vec<Outag
         ends: plan.completion(step),
     };
     let mut outages = vec![Outage::new(Cause::UpgradeBatch, vec![batch], interval)];
-    let stranded = stranded_nodes(plan, upgrade);
-    if !stranded.is_empty() {
+    let mut by_end: BTreeMap<Point, BTreeSet<usize>> = BTreeMap::new();
+    for node in stranded_nodes(plan, upgrade) {
+        let name = &plan.network.nodes[node].name;
         let upgraded = plan.find_step_end(step.index + 1, |action| match action {
-            Action::Upgrade(later) => stranded.is_subset(&plan.node_indices(later.nodes())),
+            Action::Upgrade(later) => later.nodes().any(|other| other == name),
             _ => false,
         });
+        by_end.entry(upgraded).or_default().insert(node);
+    }
+    for (upgraded, stranded) in by_end {
         let interval = Interval::certain(begins, upgraded);
         let mut outage = Outage::new(Cause::NotUpgraded, vec![Effect::Down(stranded)], interval);
         // Later steps can run before a proposal in the background has reached its height.

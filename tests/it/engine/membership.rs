@@ -92,7 +92,9 @@ async fn run_while_syncing(action: Action, until: u64) -> EndedRun {
 
 /// Runs an action on `validator-0`, which has a defect from the start of the steps.
 async fn run_with_defect(action: Action, defect: NodeDefect) -> EndedRun {
-    let plan = plan(vec![("", Action::Wait(Ms(100))), ("sent", action)]);
+    let mut plan = plan(vec![("", Action::Wait(Ms(100))), ("sent", action)]);
+    // A node that syncs for good fails `recovery`, which would end the run just before the step gives up.
+    plan.invariants.continue_on_failure = matches!(defect, NodeDefect::SyncsUntil(_));
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(timed) if matches!(timed.record, Record::Phase(Phase::Running))) {
             memory.add_defect("validator-0", defect);

@@ -51,12 +51,18 @@ pub enum Quirk {
     DropsTxs,
     /// Nine of ten transactions are dropped.
     DropsMostTxs,
+    /// Every third transaction is dropped, so that most blocks still hold one.
+    DropsSomeTxs,
+    /// No block follows the first one that holds a transaction.
+    HaltsAfterTx,
     /// The node reports its first version again, a few slots after it has started with another one.
     FallsBack,
     /// No block has the node's signature. Its power still counts toward the simulated quorum.
     StopsSigning,
     /// The node follows the chain, but reports that it is syncing.
     StaysSyncing,
+    /// Like `StaysSyncing`, until the node is restarted.
+    SyncsUntilRestart,
     /// The node follows the chain, but reports no peers.
     HasNoPeers,
     /// The node takes no more blocks. Its power still counts toward the simulated quorum.
@@ -108,11 +114,28 @@ impl Replica {
         }
     }
 
-    /// Repairs [`Quirk::DivergesUntilRestart`]. Call it before a start removes any blocks.
-    pub(super) fn repair_states(&mut self) {
-        let finalized = self.finalized;
-        self.onset
-            .take_if(|onset| onset.quirk == Quirk::DivergesUntilRestart && onset.height < finalized);
+    /// Repairs the quirks that last until a restart. Call it before a start removes any blocks.
+    pub(super) fn repair(&mut self) {
+        self.onset.take_if(|onset| match onset.quirk {
+            Quirk::DivergesUntilRestart => onset.height < self.finalized,
+            Quirk::SyncsUntilRestart => true,
+            _ => false,
+        });
+    }
+
+    fn drops(&self, tx: TxId) -> bool {
+        self.has(Quirk::DropsTxs)
+            || self.has(Quirk::DropsMostTxs) && !tx.is_multiple_of(10)
+            || self.has(Quirk::DropsSomeTxs) && tx.is_multiple_of(3)
+    }
+
+    /// Returns whether the node makes no more blocks.
+    pub(super) fn has_halted(&self) -> bool {
+        self.onset.is_some_and(|onset| match onset.quirk {
+            Quirk::Stalls => true,
+            Quirk::HaltsAfterTx => self.index.values().any(|height| *height > onset.height),
+            _ => false,
+        })
     }
 
     pub(super) fn skips_next_height(&self) -> bool {
@@ -198,7 +221,7 @@ impl Replicas {
         let mut selected = Vec::new();
         for tx in self.due_txs(leader) {
             let replica = &self.nodes[leader];
-            if replica.has(Quirk::DropsTxs) || replica.has(Quirk::DropsMostTxs) && !tx.is_multiple_of(10) {
+            if replica.drops(tx) {
                 for &node in side {
                     self.nodes[node].mempool.remove(&tx);
                 }

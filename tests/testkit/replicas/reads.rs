@@ -58,7 +58,7 @@ impl Reader<'_> {
     }
 
     pub(super) fn is_syncing(&self) -> bool {
-        self.node.is_starting || self.has(Quirk::StaysSyncing)
+        self.node.is_starting || self.has(Quirk::StaysSyncing) || self.has(Quirk::SyncsUntilRestart)
     }
 
     pub(super) fn has_fallen_back(&self) -> bool {

@@ -75,7 +75,8 @@ pub(crate) struct FaultTrack {
     pub(super) dropped: Option<Ms>,
     /// The targets whose pod or process was replaced during the fault, and when.
     pub(super) dropped_targets: BTreeMap<NodeId, Ms>,
-    /// The targets that a `start` step has restarted, and that the fault therefore no longer applies to.
+    /// The targets that the fault does not apply to: a `start` step has restarted them or, in an upgrade batch that has
+    /// begun with the halt of another target, they still run.
     pub(super) released: BTreeSet<NodeId>,
     /// When the revert began. From then on, the fault is no longer certainly in effect.
     pub(super) ending: Option<Ms>,

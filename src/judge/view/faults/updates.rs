@@ -126,6 +126,7 @@ impl Faults {
         // A state may be recorded again, as after a repeated probe. Its first time counts.
         match state {
             FaultState::Planned => {
+                tracked.released.clear();
                 if tracked.impact.blocks_writes() {
                     let floors = tracked.targets.iter().map(|node| (*node, nodes[*node].data().floor()));
                     tracked.persisted_heights = floors.collect();
@@ -215,11 +216,32 @@ impl Faults {
     pub(in crate::view) fn mark_started(&mut self, run: &Run, ids: &[String]) {
         for id in ids {
             let Some(fault) = self.id_of(id) else { continue };
-            let tracked = &mut self.tracks[fault.0];
-            tracked.halted_early |= tracked.planned.is_none();
-            tracked.planned = tracked.planned.or(Some(run.now()));
-            self.reindex(fault);
+            self.tracks[fault.0].released.clear();
+            self.begin_early(run, fault);
         }
+    }
+
+    /// Marks the next upgrade batch of `node` as begun for that node alone, because it has halted until its upgrade.
+    pub(in crate::view) fn begin_next_upgrade(&mut self, run: &Run, node: NodeId) {
+        let batches = run.plan().upgrades().flat_map(|(_, upgrade)| &upgrade.batches);
+        let mut tracks = batches.filter_map(|batch| self.find(&batch.forward.id));
+        let Some(next) = tracks.find(|tracked| tracked.targets.contains(&node) && tracked.reverted.is_none()) else {
+            return;
+        };
+        let fault = next.id;
+        let tracked = &mut self.tracks[fault.0];
+        if tracked.planned.is_none() {
+            tracked.released = tracked.targets.iter().copied().collect();
+        }
+        tracked.released.remove(&node);
+        self.begin_early(run, fault);
+    }
+
+    fn begin_early(&mut self, run: &Run, batch: FaultId) {
+        let tracked = &mut self.tracks[batch.0];
+        tracked.halted_early |= tracked.planned.is_none();
+        tracked.planned = tracked.planned.or(Some(run.now()));
+        self.reindex(batch);
     }
 
     /// Marks the step's upgrade or rollback batches that contain `node` as failed.

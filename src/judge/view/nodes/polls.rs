@@ -14,6 +14,8 @@ pub(crate) const MAX_GAP: Ms = Ms(3000);
 pub(crate) struct Polls {
     /// The response to the most recently sent poll that succeeded.
     last: Option<Sample>,
+    /// Whether `last` has a greater height than the response before it.
+    has_risen: bool,
     /// The consecutive failed polls; `None` if the last poll succeeded.
     rpc_failure: Option<FailureStreak>,
     /// When the node was last polled, whether or not it responded.
@@ -50,6 +52,10 @@ pub(crate) struct FailureStreak {
 impl Polls {
     pub(crate) const fn last(&self) -> Option<&Sample> {
         self.last.as_ref()
+    }
+
+    pub(crate) const fn has_risen(&self) -> bool {
+        self.has_risen
     }
 
     pub(crate) const fn rpc_failure(&self) -> Option<&FailureStreak> {
@@ -110,6 +116,7 @@ impl Polls {
 
     pub(super) fn on_sample(&mut self, sample: &Sample) {
         self.rpc_failure = None;
+        self.has_risen = self.last.as_ref().is_some_and(|last| sample.height > last.height);
         self.last = Some(sample.clone());
         if sample.height > self.max_height {
             self.max_height = sample.height;

@@ -71,8 +71,7 @@ impl View {
         }
         // An exit at an upgrade height begins the node's upgrade, which then accounts for it.
         self.attribute_configured_halt(node);
-        let batch = self.upgrades.find_batch_for_exit(&self.run, &self.faults, node, exit);
-        self.faults.mark_started(&self.run, batch.as_slice());
+        self.attribute_plan_halt_of(node, exit);
         if self.exemptions().of_exit(node, Some(component)).is_some() {
             return;
         }

@@ -69,6 +69,18 @@ impl View {
         self.faults.mark_started(&self.run, &ids);
     }
 
+    /// If `text`, a log line or an exit of `node`, reports a halt for an upgrade plan, begins the node's next upgrade,
+    /// which accounts for the halt. A node that no step upgrades is not exempt.
+    pub(super) fn attribute_plan_halt_of(&mut self, node: NodeId, text: &str) {
+        let Some(height) = self.upgrades.find_plan_halt(&self.run, text) else {
+            return;
+        };
+        // The line may be read after the node has been upgraded, and has gone on.
+        if self.nodes[node].process().has_exited() || self.nodes[node].height() <= Some(height) {
+            self.faults.begin_next_upgrade(&self.run, node);
+        }
+    }
+
     /// Marks an on-chain upgrade as begun once the chain reaches the height in the upgrade's governance proposal, so
     /// that the resulting halt is not reported as a stall.
     pub(super) fn attribute_plan_halts(&mut self) {

@@ -64,6 +64,11 @@ impl RecoveryStatus<'_> {
             Settling::Converging(mark)
         } else if !self.settle.has_caught_up(self.run, node, height) {
             Settling::CatchingUp(mark)
+        } else if let Some(last_tx) = self.settle.last_tx_height()
+            && height <= last_tx
+            && !self.may_idle()
+        {
+            Settling::PassingLastTx(last_tx)
         } else if let Some(height) = self.awaited_signature(node) {
             Settling::Signing(height)
         } else if self.chain.final_height_of(self.nodes, node) < goal && !self.may_idle() {
@@ -86,6 +91,10 @@ impl RecoveryStatus<'_> {
             )),
             Settling::CatchingUp(_) if self.may_idle() => Some(format!("{} to reach the tip", node.describe())),
             Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
+            Settling::PassingLastTx(height) => Some(format!(
+                "{} to pass height {height}, which may hold the last transaction",
+                node.describe()
+            )),
             Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name())),
             Settling::Rejoining => Some(format!("a node to rejoin: {}", self.describe_unreadiness(node_id)?)),
             Settling::Finalizing(goal) => Some(format!(

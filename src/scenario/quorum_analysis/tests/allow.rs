@@ -5,14 +5,14 @@ use crate::validate::tests::load;
 use super::code;
 
 /// Returns a scenario with `count` validators.
-fn scenario(chain: &str, count: usize, steps: &str) -> String {
+pub(super) fn scenario(chain: &str, count: usize, steps: &str) -> String {
     format!(
         "format = 2\nname = \"test\"\nsteps = [{steps}]\n[network]\nchain = \"{chain}\"\n\
          groups.validator = {{ role = \"validator\", count = {count} }}"
     )
 }
 
-fn codes(text: &str) -> Vec<&'static str> {
+pub(super) fn codes(text: &str) -> Vec<&'static str> {
     match load(text) {
         Ok(_) => Vec::new(),
         Err(found) => found.problems().iter().map(|problem| problem.code).collect(),

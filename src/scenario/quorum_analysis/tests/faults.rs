@@ -552,3 +552,14 @@ fn upgrade_proposal_halts_nodes_without_the_new_binary() {
         .fault_on("v2", plan(40), &all, UNTIL_HEALED)
         .assert_codes(&[(1, code::CONTRADICTION)]);
 }
+
+#[test]
+fn each_node_that_a_proposal_leaves_out_is_down_until_its_own_upgrade() {
+    let upgrade = |keys: &str| format!("{{ upgrade = {{ env.A = '1', {keys} }} }},");
+    let first = upgrade("plan = 'v2', nodes = ['all', '!validator-5', '!validator-6']");
+    let second = upgrade("nodes = 'validator-5'");
+    let kill = "{ kill = 'validator-0' }, { expect.progress = 2 }";
+    let codes = |steps: String| super::allow::codes(&super::allow::scenario("cosmos-sdk", 7, &steps));
+    assert!(codes(format!("{first}{kill}")).contains(&code::CONTRADICTION));
+    assert_eq!(codes(format!("{first}{second}{kill}")), [""; 0]);
+}

@@ -15,6 +15,8 @@ pub(super) enum Start {
     Onset,
     /// At the first restart after the onset. Unless the event restarts the node, a later step does.
     Restart,
+    /// After all other steps, so that the behavior's own steps are the last.
+    End,
 }
 
 pub(super) struct Behavior {
@@ -154,6 +156,7 @@ const SHORT_HISTORY: Exclusion = Exclusion(
 const HALTED: Exclusion = Exclusion("no side can make final blocks", |cell| {
     cell.onset == Onset::During && cell.event.effect == Effect::Splits
 });
+const DURING_EVENT: Exclusion = Exclusion("the event may account for it", |cell| cell.onset == Onset::During);
 const NO_BLOCKS: Exclusion = Exclusion("the node gets no blocks", |cell| {
     let is_held = cell.onset == Onset::During && cell.event.span == Span::UntilHealed;
     is_held && cell.is_on_target() && !cell.event.effect.is_mild()
@@ -234,6 +237,11 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
     restart_defect("tx-succeeds-twice", Quirk::RepeatsTxs, &[OTHER_RESULT]).unless(&[NO_TXS, DATA_CHANGED]),
     chain_defect("commits-no-txs", Quirk::DropsTxs, &[UNCOMMITTED]).unless(&[NO_TXS, RAMP]),
     chain_defect("drops-most-txs", Quirk::DropsMostTxs, &[UNCOMMITTED]).unless(&[NO_RATE, RAMP]),
+    chain_defect("drops-some-txs", Quirk::DropsSomeTxs, &[UNCOMMITTED]).then(&["wait = '12s'"]).unless(&[
+        NO_RATE,
+        RAMP,
+        DURING_EVENT,
+    ]),
 
     node_defect("version-falls-back", Quirk::FallsBack, &[&["upgrade/version"]])
         .after(&["upgrade = { {version}, {culprit} }"])
@@ -244,6 +252,9 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
     node_defect("stops-signing", Quirk::StopsSigning, &[&["liveness/participation"], NOT_RECOVERED])
         .unless(&[NO_SIGNERS]),
     node_defect("syncs-forever", Quirk::StaysSyncing, &[NOT_RECOVERED]),
+    node_defect("syncs-until-repaired", Quirk::SyncsUntilRestart, &[NOT_RECOVERED])
+        .then(&["wait = '8s'", "id = 'repair', restart = { {culprit} }", AWAIT_REPAIR])
+        .unless(&[DURING_EVENT]),
     node_defect("no-peers", Quirk::HasNoPeers, &[NOT_RECOVERED]),
     node_defect("lag", Quirk::Lags, &[&["liveness/lag"], NOT_RECOVERED, NO_PROGRESS, STALL]),
     node_defect("hang", Quirk::Hangs, &[&["liveness/hang", "upgrade/unreachable"], NOT_RECOVERED]).unless(&[
@@ -253,6 +264,9 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
     ]),
     node_defect("crash", Quirk::Crashes, &[&["liveness/exit", "upgrade/exited"], NOT_RECOVERED]),
     chain_defect("stall", Quirk::Stalls, &[STALL, NOT_RECOVERED, NO_PROGRESS]),
+    chain_defect("halts-at-last-tx", Quirk::HaltsAfterTx, &[STALL, NOT_RECOVERED, NO_PROGRESS])
+        .begins_at(Start::End)
+        .then(&["tx = 'last=1'"]),
     chain_defect("finality-stall", Quirk::StopsFinalizing, &[&["liveness/finality"], NOT_RECOVERED, NO_PROGRESS])
         .unless(&[NO_FINALIZED]),
 ];

@@ -52,7 +52,7 @@ const EXCLUSIONS: &[Exclusion] = &[
         cell.event.span == Span::None && (cell.onset != Onset::Before || !cell.is_on_target())
     }),
     Exclusion("the behavior has no onset", |cell| {
-        cell.behavior.start == Start::Launch && cell.onset != Onset::Before
+        matches!(cell.behavior.start, Start::Launch | Start::End) && cell.onset != Onset::Before
     }),
     Exclusion("all nodes have the behavior", |cell| {
         !cell.behavior.is_of_one_node && !cell.is_on_target()

@@ -155,7 +155,7 @@ impl<'a> Steps<'a> {
     }
 
     fn add_onset(&mut self, onset: Onset) {
-        if self.cell.onset != onset {
+        if self.cell.onset != onset || self.cell.behavior.start == Start::End {
             return;
         }
         if onset != Onset::During {
@@ -196,6 +196,10 @@ impl<'a> Steps<'a> {
         self.expect_progress(4);
         if self.cell.load.traffic == Traffic::Ramp {
             self.add(&["join = { id = 'ramp', within = '20s' }"]);
+        }
+        if self.cell.behavior.start == Start::End {
+            self.list.push(format!("name = '{ONSET}', wait = '1ms'"));
+            self.add(self.cell.behavior.steps);
         }
     }
 }

@@ -14,6 +14,8 @@ use super::contexts::{DIMENSIONS, EVENT_DIMENSION, EVENTS, dimensions};
 const REGRESSIONS: &[&str] = &[
     "deep-reorg-of-new-blocks/longest-chain/no-lag/steady/no-load/delay/during/target",
     "commits-no-txs/clique/no-lag/idle/tx/cut-link/before/target",
+    "drops-some-txs/bft/no-lag/steady/plain/no-event/before/target",
+    "halts-at-last-tx/bft/no-lag/steady/no-load/no-event/before/target",
     "forgotten-history/none/no-lag/steady/no-load/wipe/after/target",
     "lost-txs/clique/no-lag/steady/plain/no-event/before/target",
     "rest/bft/lag/idle/no-load/no-event/before/target",
