@@ -22,6 +22,7 @@ pub(crate) struct TrialRunner {
 
 impl TrialRunner {
     pub(crate) fn new(options: RunOptions, max_jobs: Option<NonZeroUsize>) -> Self {
+        tracing::debug!(?max_jobs, "scheduling trials");
         Self {
             scheduler: Scheduler::new(max_jobs, options.cluster.clone()),
             options,

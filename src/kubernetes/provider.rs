@@ -195,6 +195,13 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
         Provider::DockerDesktop | Provider::RancherDesktop => provider.as_str().to_owned(),
         Provider::Existing => resolved.cluster_name.clone(),
     });
+    if let Some(wanted) = &flags.cluster
+        && (*wanted != name || provider == Provider::Existing)
+    {
+        let message = format!("--cluster {wanted} does not name the cluster of the context {context}");
+        let help = "--cluster selects a cluster of kind, k3d or minikube; select any other with --context alone";
+        return Err(InfraError::new(InfraCode::ClusterConfig, message).with_help(help));
+    }
     Ok(Cluster {
         provider,
         context,

@@ -20,6 +20,7 @@ use super::scenarios::LoadArgs;
 use crate::error::Result;
 
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("set", |flag| flag.requires("file")))]
 pub(crate) struct DoctorArgs {
     /// A scenario file: also check its capacity and binaries, and that the cluster admits its pods. Downloads the
     /// binaries that have a `url`.

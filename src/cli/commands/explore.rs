@@ -55,7 +55,8 @@ pub(crate) struct ExploreArgs {
     seed: Option<u32>,
 
     /// Print the faults, actions, triggers and settings that candidates can use, and run nothing.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["duration", "candidates", "dir", "jobs", "shrink_runs", "seed", "image"])]
+    #[arg(conflicts_with_all = ["context", "cluster", "provider", "kubeconfig", "namespace", "allow_remote"])]
     list: bool,
 
     /// Where the networks run.
@@ -73,6 +74,8 @@ pub(crate) struct ExploreArgs {
     /// The image of the pods, with `trialnet` and the chain's binaries on its PATH [default: built from those of this
     /// host, on a local cluster].
     #[arg(long, value_name = "IMAGE", requires = "pods", help_heading = "Cluster")]
+    // Clap waives a required argument if that conflicts with a given one.
+    #[arg(conflicts_with_all = ["seed", "backend"])]
     image: Option<String>,
 
     /// Run as a pod of --pods until this Unix time: print each result as JSON, and do not fail on a signature.

@@ -22,6 +22,7 @@ use super::options::{Backend, ReadClusterArgs};
 use crate::error::CommandError;
 
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("namespace", |flag| flag.help("Show the faults of runs that share this namespace")))]
 pub(crate) struct FaultsArgs {
     /// The backend whose faults to list. With `kubernetes` and a reachable cluster, also show which faults that cluster
     /// supports.

@@ -28,6 +28,7 @@ pub(crate) struct GcArgs {
     /// Remove the run with this ID from this host's list of runs, without deleting any of its resources. Use this
     /// option when the run's cluster no longer exists.
     #[arg(long, value_name = "RUN", conflicts_with_all = ["dry_run", "older_than"])]
+    #[arg(conflicts_with_all = ["context", "kubeconfig", "namespace", "allow_remote"])]
     forget: Option<String>,
 
     /// The cluster to clean up. If none is named and the default cluster is unreachable, that cluster is skipped.

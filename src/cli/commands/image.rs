@@ -26,7 +26,7 @@ pub(crate) struct ImageArgs {
 
     /// The CPU architecture of the image with the trialnet agent (the helper that runs in every pod) [default: that of
     /// this host].
-    #[arg(long, value_parser = ["amd64", "arm64"], conflicts_with = "binary")]
+    #[arg(long, value_parser = ["amd64", "arm64"], conflicts_with_all = ["binary", "binary_name"])]
     arch: Option<String>,
 
     /// The image name [default: trialnet.local/BINARY, tagged with a content hash].

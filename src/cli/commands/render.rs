@@ -23,6 +23,8 @@ use super::scenarios::LoadArgs;
 use crate::error::CommandError;
 
 #[derive(Clone, Debug, Args)]
+#[command(mut_arg("deny_warnings", |flag| flag.requires("file")))]
+#[command(mut_arg("only", |flag| flag.requires("file")), mut_arg("set", |flag| flag.requires("file")))]
 pub(crate) struct RenderArgs {
     /// The scenario file.
     #[arg(value_hint = ValueHint::FilePath, required_unless_present = "agents")]
@@ -49,13 +51,18 @@ pub(crate) struct RenderArgs {
     agents: bool,
 
     /// The image of the node agents [default: `agent_image` of the scenario or the cluster file].
-    #[arg(long, value_name = "IMAGE", requires = "agents")]
+    #[arg(long, value_name = "IMAGE", requires = "agents", conflicts_with = "show_secrets")]
     image: Option<String>,
 }
 
 /// Prints the objects of a scenario's networks in the order they are applied, or those of the node agents.
 pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, CommandError> {
     let Context { ui, exe, cancel } = context;
+    // `TRIALNET_SEED` stays set for other commands, so clap's `conflicts_with` would reject too much.
+    if args.agents && args.seed.is_some() && args.seed != env::seed().ok().flatten() {
+        let error = CommandError::usage("--seed has no effect with --agents, whose keys are always random");
+        return Err(error.with_help("remove --seed; --only selects a run of a `[matrix]`"));
+    }
     let plan = match &args.file {
         Some(file) => args.load.load_one(file, BackendKind::Kubernetes, args.seed, ui)?.plan,
         None => args.load.load_example(ui)?,

@@ -67,9 +67,9 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     restart: bool,
 
-    /// How long the session lasts. It then ends as with `trialnet down`.
-    #[arg(long = "for", value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
-    lifetime: Ms,
+    /// How long the session lasts. It then ends as with `trialnet down` [default: 24h].
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+    lifetime: Option<Ms>,
 
     /// Remove the network when the process with this ID exits, such as a test runner that is killed.
     #[arg(long, value_name = "PID", value_parser = parse_process)]
@@ -173,6 +173,10 @@ pub(super) async fn find_with_value(args: &[String]) -> Result<(RunHandle, &str)
 /// Starts a detached run without steps, and returns when its network is ready.
 pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let ui = context.ui;
+    if args.restart && args.state.is_none() && (args.dir.is_some() || args.owner.is_some()) {
+        let error = CommandError::usage("--restart has no session to end: --dir and --owner start another network");
+        return Err(error.with_help("end the running one with `trialnet down`, and remove --restart"));
+    }
     let mut loaded = args
         .load
         .load_for_session(&args.file, args.backend.into(), args.seed, ui)?;
@@ -189,6 +193,11 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     }
     if let Some((run, status)) = running::find(args, &session).await? {
         if !args.restart && running::is_unchanged(&status, &session, args) {
+            if args.lifetime.is_some() {
+                let error =
+                    CommandError::usage("this network is already running, and --for cannot change its lifetime");
+                return Err(error.with_help("add --restart to start it again, or remove --for"));
+            }
             ui.err("this network is already running; add --restart to start it again");
             print_started(&status, args.json, ui);
             return Ok(exit::PASSED);
@@ -217,7 +226,7 @@ pub(super) async fn up(args: &UpArgs, context: Context<'_>) -> Result {
     let options = context.run_options(args.dir.clone(), args.cluster.flags());
     let detachment = Detachment {
         mode: Mode::Session,
-        lifetime: args.lifetime,
+        lifetime: args.lifetime.unwrap_or(detached::DEFAULT_LIFETIME),
         owner: args.owner,
     };
     let mut terminal = Terminal::new(ui, &secrets::mask_plan(&session.plan), &args.file, Verbosity::default());

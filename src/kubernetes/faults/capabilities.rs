@@ -131,10 +131,13 @@ pub async fn detect(flags: &Flags, timeout: Duration) -> Result<Option<ClusterCa
         return Ok(None);
     };
     let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
-    Ok(Some(Box::pin(capabilities(&api, &cluster)).await))
+    Ok(Some(
+        Box::pin(capabilities(&api, &cluster, flags.namespace.as_deref())).await,
+    ))
 }
 
-async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
+/// Returns what `cluster` supports for runs in the shared `namespace`, or else in their own.
+async fn capabilities(api: &Api, cluster: &Cluster, namespace: Option<&str>) -> ClusterCapabilities {
     let list_nodes = async {
         access::require(api, Activity::KubeNodes, &BTreeSet::new()).await?;
         Ok::<_, InfraError>(api.list::<Node>(None, "").await?)
@@ -161,7 +164,7 @@ async fn capabilities(api: &Api, cluster: &Cluster) -> ClusterCapabilities {
         Source::Installed(_) => "the node agents are installed; kernel features are checked when a run starts",
         Source::Own(_) => "a run may deploy the node agents; kernel features are checked when it starts",
     };
-    let agents = Box::pin(node_agents::choose(api, "check", None)).await;
+    let agents = Box::pin(node_agents::choose(api, "check", namespace)).await;
     ClusterCapabilities {
         context: cluster.context.clone(),
         agents: agents.map(|source| describe_agents(source).to_owned()),
@@ -218,7 +221,7 @@ mod tests {
             created: false,
             node_image: None,
         };
-        capabilities(&Api::new(client), &cluster).await
+        capabilities(&Api::new(client), &cluster, None).await
     }
 
     #[tokio::test(start_paused = true)]

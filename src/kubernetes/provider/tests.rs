@@ -145,6 +145,22 @@ fn a_remote_cluster_requires_command_line_flags() {
 }
 
 #[test]
+fn the_cluster_flag_must_name_the_chosen_cluster() {
+    let named = |cluster: &str, flags| {
+        let cluster = Some(cluster.to_owned());
+        chosen(Kubernetes::default(), Flags { cluster, ..flags })
+    };
+    assert_eq!(named("work", context("kind-work")).unwrap().name, "work");
+    let existing = Flags {
+        provider: Some(Provider::Existing),
+        ..context("kind-work")
+    };
+    for error in [named("other", context("kind-work")), named("work", existing)] {
+        assert_eq!(error.unwrap_err().code(), InfraCode::ClusterConfig);
+    }
+}
+
+#[test]
 fn the_command_line_overrides_the_scenario() {
     let file = Kubernetes {
         context: Some("minikube".into()),
