@@ -174,6 +174,7 @@ impl Agreement {
                 event: NodeEvent::Exited { .. },
                 ..
             } => self.audit.mark_exit(view, node),
+            Record::RpcFailure { .. } if view.exemptions().of_rpc(node).is_some() => self.audit.mark_interrupted(node),
             Record::Pruned {
                 query, below, answer, ..
             } => self.audit.mark_pruned(view, (node, *query), *below, answer),

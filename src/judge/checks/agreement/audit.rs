@@ -156,6 +156,14 @@ impl Audit {
         }
     }
 
+    /// Notes that an exit or a fault has kept the observer from reading the latest headers of `node`. The node has not
+    /// withheld those, nor the ones that it gets meanwhile.
+    pub(super) fn mark_interrupted(&mut self, node: NodeId) {
+        if let Some(reported) = self.reported.get_mut(&(node, Query::Headers)) {
+            reported.unread_tips.clear();
+        }
+    }
+
     /// Records that `node` serves no height below `below`.
     pub(super) fn mark_pruned(&mut self, view: &View, key: (NodeId, Query), below: u64, answer: &PrunedAnswer) {
         let reported = self.reported.entry(key).or_default();
@@ -187,6 +195,7 @@ impl Audit {
     /// Notes the states that the process of `node`, which has just exited, can no longer report.
     pub(super) fn mark_exit(&mut self, view: &View, node: NodeId) {
         self.history.on_exit(node);
+        self.mark_interrupted(node);
         let first = first_height(view);
         let last = latest_height(view, node, Query::AppState);
         if first > last {

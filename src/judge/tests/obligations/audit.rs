@@ -136,3 +136,32 @@ fn the_report_says_if_only_a_sample_was_read_again() {
         assert_eq!(extent(&sim.tear_down(), "app-state"), expected);
     }
 }
+
+#[test]
+fn pruning_waives_unread_latest_headers_only_if_an_exit_has_interrupted_the_reads() {
+    for has_exited in [false, true] {
+        let mut sim = Sim::up(&plan(4));
+        sim.run(600);
+        sim.mode[2] = Mode::Unpolled;
+        for block in 0..6 {
+            if has_exited && block == 3 {
+                sim.exited(2, true);
+                sim.started(2, 2);
+            }
+            sim.run(BLOCK);
+            sim.sample(2, sim.tip);
+        }
+        let below = sim.tip;
+        sim.push(Record::Pruned {
+            answer: PrunedAnswer::Declared,
+            node: names(&[2]).concat(),
+            query: Query::Headers,
+            below,
+        });
+        sim.push(Record::Phase(Phase::Auditing));
+        let mut requests = sim.judge.audit_requests();
+        requests.retain(|request| request.node == "validator-2" && request.query == Query::Headers);
+        let needs_pruned_header = requests.iter().any(|request| request.heights[0] < below);
+        assert_eq!(needs_pruned_header, !has_exited);
+    }
+}
