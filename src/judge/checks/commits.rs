@@ -4,6 +4,8 @@
 //! transaction waited, or if the load has overloaded the chain, so that other transactions had to wait for room in
 //! the blocks. The waiver gives the share that was lost.
 
+mod waits;
+
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
@@ -13,6 +15,7 @@ use trialnet_model::record::Record;
 use trialnet_model::record::tx::UncommittedTx;
 use trialnet_model::{Action, Condition, Invariant, Load, Ms, Step, abbreviate};
 
+use self::waits::Waits;
 use crate::check::{Check, CheckId};
 use crate::draft::{DraftFinding, Symptom};
 use crate::ledger::{Ledger, Subject};
@@ -28,9 +31,6 @@ const MIN_BLOCKS: u64 = 10;
 const MIN_BUSY_BLOCKS: u64 = 5;
 /// The least time that those blocks must take.
 const MIN_BUSY_TIME: Ms = Ms::secs(3);
-/// How many blocks longer than the fastest one a transaction must take to have waited for room. The moment at which it
-/// is sent, and the age of the last poll, each make a difference of one block.
-const MIN_QUEUED_BLOCKS: u64 = 3;
 
 /// Whether the chain owes a commit of a transaction that is in no final block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +53,7 @@ pub enum Debt {
 pub(crate) struct Commits {
     /// The quorum height when each load last reported its totals, by ID.
     load_heights: BTreeMap<String, u64>,
+    waits: Waits,
     /// The debts that the closing audit has found neither paid nor overdue.
     obligations: Vec<(Subject, Obligation)>,
     has_unpaid_debts: bool,
@@ -64,6 +65,12 @@ impl Check for Commits {
             Record::Load { id, .. } | Record::Workload { id, .. } => {
                 self.load_heights.insert(id.clone(), view.chain.quorum_height());
             }
+            Record::LoadTxResult {
+                id,
+                height,
+                accepted_height,
+                ..
+            } => self.waits.add(view, id, *accepted_height, *height),
             Record::Uncommitted { id, txs } => self.judge_debts(view, id, txs, ledger),
             _ => {}
         }
@@ -134,7 +141,7 @@ impl Commits {
         if last_commit > load_end.max(tx.height).saturating_add(shortest) {
             return true;
         }
-        if track.load().waits.longest_around(tx.height) < usual_wait(view) + MIN_QUEUED_BLOCKS {
+        if !self.waits.show_queue_at(&load.id, tx.height) {
             return false;
         }
         // A sample needs more blocks to show the same rate.
@@ -184,13 +191,6 @@ impl Commits {
             self.obligations.push((None, obligation));
         }
     }
-}
-
-/// Returns how many blocks a transaction takes if there is room for it. The limit applies if a client that trialnet
-/// does not see has filled the blocks from the start.
-fn usual_wait(view: &View) -> u64 {
-    let shortest = view.steps.iter().filter_map(|track| track.load().waits.shortest());
-    shortest.fold(MIN_BLOCKS, u64::min)
 }
 
 /// Returns the `tx` or `load` step with this ID.

@@ -174,6 +174,19 @@ fn a_busy_chain_is_overloaded_only_while_transactions_wait_longer_than_usual() {
 }
 
 #[test]
+fn blocks_that_were_observed_late_are_no_wait() {
+    let mut load = LoadSim::begin(&load_plan());
+    load.blocks_until(2000, 1, failed(0));
+    record_wait(&mut load.sim, 1);
+    let tx = accept(&load.sim);
+    load.sim.tip += 5;
+    load.blocks_until(2200, 1, failed(0));
+    record_wait(&mut load.sim, 6);
+    load.blocks_until(8000, 1, failed(0)).totals(accepted(800));
+    assert_eq!(load.sim.judge.debt("l", &tx), Debt::Overdue);
+}
+
+#[test]
 fn the_waiver_of_an_overload_gives_the_share_that_was_lost() {
     let mut load = LoadSim::begin(&load_plan());
     load.blocks_until(2000, 10, failed(0));

@@ -5,8 +5,9 @@ use trialnet_model::record::TxEvent;
 use super::debts::tx_plan;
 use super::*;
 
-/// Returns a network whose only step has sent a transaction, which the newest block holds. The chain then stands still.
-fn after_last_tx(mut plan: Plan, is_commit_known: bool) -> Sim {
+/// Returns a network whose only step has sent a transaction, and whose chain has then made two blocks and
+/// stands still. `height` is that of the commit, relative to the step; `None` if it is unknown.
+fn after_last_tx(mut plan: Plan, height: Option<u64>) -> Sim {
     plan.invariants.max_stall = Ms::secs(60);
     let mut sim = Sim::up(&plan);
     let record_tx = |sim: &mut Sim, event| {
@@ -22,10 +23,10 @@ fn after_last_tx(mut plan: Plan, is_commit_known: bool) -> Sim {
     record_tx(&mut sim, accepted);
     sim.ended(0);
     sim.push(Record::Phase(Phase::Settling));
-    sim.run(BLOCK);
+    sim.run(2 * BLOCK);
     sim.live = false;
-    if is_commit_known {
-        let height = sim.tip;
+    if let Some(height) = height {
+        let height = sim.tip - 2 + height;
         record_tx(&mut sim, TxEvent::Committed { node, height, code: 0 });
     }
     // The wait for the commits may outlast `timeouts.settle`.
@@ -37,8 +38,8 @@ fn after_last_tx(mut plan: Plan, is_commit_known: bool) -> Sim {
 
 #[test]
 fn a_chain_that_halts_at_the_last_transaction_has_not_recovered() {
-    for is_commit_known in [true, false] {
-        let mut sim = after_last_tx(tx_plan(), is_commit_known);
+    for height in [Some(1), Some(2), None] {
+        let mut sim = after_last_tx(tx_plan(), height);
         sim.run(4000);
         assert!(!sim.judge.view().is_settled() && !sim.judge.is_settle_over());
 
@@ -57,5 +58,5 @@ fn a_chain_that_mines_on_demand_owes_no_further_block() {
     let mut plan = tx_plan();
     plan.network.consensus = ConsensusModel::LongestChain { depth: 2 };
     plan.invariants.disabled.insert(Invariant::MaxStall);
-    assert!(after_last_tx(plan, true).judge.view().is_settled());
+    assert!(after_last_tx(plan, Some(2)).judge.view().is_settled());
 }

@@ -146,6 +146,13 @@ impl Chain {
             .map_or(self.quorum_height, |(_, height)| *height)
     }
 
+    /// Returns the quorum height that was observed next after `height`, or else the following height.
+    pub(crate) fn quorum_height_after(&self, height: u64) -> u64 {
+        let observed = self.recent_quorum_heights.iter().map(|(_, height)| *height);
+        let next = observed.skip_while(|other| *other != height).nth(1);
+        next.unwrap_or(height.saturating_add(1))
+    }
+
     pub(super) fn on_headers(&mut self, headers: &[Header]) {
         let heights = headers.iter().map(|header| header.height).filter(|height| *height > 0);
         self.lowest_header = heights.chain(self.lowest_header).min();

@@ -1,7 +1,6 @@
 //! Tracks how many transactions each `load` step has sent, and how many the chain has accepted and committed.
 
 pub(crate) mod commits;
-mod waits;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +10,6 @@ use trialnet_model::record::load::{FINALITY_BLOCKS, Latencies, LoadCounts};
 use trialnet_model::{Ms, Plan};
 
 use crate::view::load::commits::{Block, CONCLUSIVE_FAILURES, SampleResults};
-use crate::view::load::waits::Waits;
 
 /// How long after its window an expectation waits for the window's blocks to be read.
 const READ_TIMEOUT: Ms = Ms::secs(20);
@@ -50,7 +48,6 @@ pub(crate) struct LoadTrack {
     pub(crate) blocks: Vec<Block>,
     /// The results of the tracked transactions, by height.
     sample_results: BTreeMap<u64, SampleResults>,
-    pub(crate) waits: Waits,
     /// For the recent blocks: the commit time, and how long the uncommitted transactions had waited by then.
     pub(crate) waiting: VecDeque<(Ms, Latencies)>,
     /// The height of the last of `blocks`.
@@ -126,13 +123,7 @@ impl LoadTrack {
                 self.included += block.included();
                 self.blocks.push(block);
             }
-            Record::LoadTxResult {
-                height,
-                accepted_height,
-                succeeded,
-                ..
-            } => {
-                self.waits.add(accepted_height, height);
+            Record::LoadTxResult { height, succeeded, .. } => {
                 let results = self.sample_results.entry(height).or_default();
                 results.succeeded += u64::from(succeeded);
                 results.failed += u64::from(!succeeded);

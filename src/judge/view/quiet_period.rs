@@ -11,7 +11,7 @@ use crate::view::run::Run;
 use crate::view::steps::Steps;
 
 /// How many blocks a node must gain in the period. An action may break the chain only a block or two later.
-const REQUIRED_BLOCKS: u64 = 3;
+pub(super) const REQUIRED_BLOCKS: u64 = 3;
 /// The longest time between the last step and the final recovery. Clients that trialnet does not see may act in it.
 const MAX_PAUSE: Ms = Ms::secs(1);
 

@@ -7,7 +7,7 @@ use trialnet_model::{Action, Ms};
 use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
 use crate::view::nodes::NodeId;
-use crate::view::quiet_period::{QuietPeriod, is_quiet};
+use crate::view::quiet_period::{QuietPeriod, REQUIRED_BLOCKS, is_quiet};
 use crate::view::run::Run;
 use crate::view::steps::Steps;
 use crate::view::txs::Txs;
@@ -21,8 +21,8 @@ pub(crate) struct Settle {
     goal: Option<u64>,
     /// `None` before the network is ready, and after the last step if the nodes must show their recovery anew.
     quiet: Option<QuietPeriod>,
-    /// The height of the last block with a transaction, and when the wait for a further block began. `None` until the
-    /// engine has stopped waiting for commits, and if there was no transaction.
+    /// The height that the nodes must pass after the last transaction, and when the wait for that began. `None` until
+    /// the engine has stopped waiting for commits, and if there was no transaction.
     last_tx: Option<(u64, Ms)>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) enum Settling {
     Converging(u64),
     /// The validator must sign a block above this height.
     Signing(u64),
-    /// The node must pass this height, at which the last transaction was committed.
+    /// The node must pass this height, to show that the last transaction has not halted it.
     PassingLastTx(u64),
     /// The block at this height must become final on the node.
     Finalizing(u64),
@@ -61,7 +61,7 @@ impl Settle {
         Some(self.last_tx.map_or(since, |(_, began)| began.max(since)))
     }
 
-    /// Returns the height of the last transaction, once the nodes must pass it.
+    /// Returns the height that the nodes must pass after the last transaction, once it is known.
     pub(crate) fn last_tx_height(&self) -> Option<u64> {
         self.last_tx.map(|(height, _)| height)
     }
@@ -82,7 +82,9 @@ impl Settle {
             }
         }
         if let Some(height) = heights.into_iter().max() {
-            self.last_tx = Some((height.min(chain.highest_possible_height(run)), run.now()));
+            // The blocks just after it may have been made before it was executed, so a new one must follow them.
+            let newest = chain.max_height().clamp(height, height.saturating_add(REQUIRED_BLOCKS));
+            self.last_tx = Some((newest.min(chain.highest_possible_height(run)), run.now()));
         }
     }
 

@@ -92,7 +92,7 @@ impl RecoveryStatus<'_> {
             Settling::CatchingUp(_) if self.may_idle() => Some(format!("{} to reach the tip", node.describe())),
             Settling::CatchingUp(mark) => Some(format!("{} to pass height {mark} and catch up", node.describe())),
             Settling::PassingLastTx(height) => Some(format!(
-                "{} to pass height {height}, which may hold the last transaction",
+                "{} to pass height {height} after the last transaction",
                 node.describe()
             )),
             Settling::Signing(mark) => Some(format!("{} to sign a block above height {mark}", node.name())),
