@@ -157,6 +157,9 @@ const HALTED: Exclusion = Exclusion("no side can make final blocks", |cell| {
     cell.onset == Onset::During && cell.event.effect == Effect::Splits
 });
 const DURING_EVENT: Exclusion = Exclusion("the event may account for it", |cell| cell.onset == Onset::During);
+const EARLY_HALT: Exclusion = Exclusion("the chain reaches the halt height during the wait", |cell| {
+    cell.event.name == "at-height" && cell.onset == Onset::Before
+});
 const NO_BLOCKS: Exclusion = Exclusion("the node gets no blocks", |cell| {
     let is_held = cell.onset == Onset::During && cell.event.span == Span::UntilHealed;
     is_held && cell.is_on_target() && !cell.event.effect.is_mild()
@@ -241,6 +244,7 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
         NO_RATE,
         RAMP,
         DURING_EVENT,
+        EARLY_HALT,
     ]),
 
     node_defect("version-falls-back", Quirk::FallsBack, &[&["upgrade/version"]])
@@ -254,7 +258,7 @@ pub(super) const BEHAVIORS: &[Behavior] = &[
     node_defect("syncs-forever", Quirk::StaysSyncing, &[NOT_RECOVERED]),
     node_defect("syncs-until-repaired", Quirk::SyncsUntilRestart, &[NOT_RECOVERED])
         .then(&["wait = '8s'", "id = 'repair', restart = { {culprit} }", AWAIT_REPAIR])
-        .unless(&[DURING_EVENT]),
+        .unless(&[DURING_EVENT, EARLY_HALT]),
     node_defect("no-peers", Quirk::HasNoPeers, &[NOT_RECOVERED]),
     node_defect("lag", Quirk::Lags, &[&["liveness/lag"], NOT_RECOVERED, NO_PROGRESS, STALL]),
     node_defect("hang", Quirk::Hangs, &[&["liveness/hang", "upgrade/unreachable"], NOT_RECOVERED]).unless(&[
