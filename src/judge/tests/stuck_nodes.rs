@@ -50,6 +50,17 @@ fn a_node_needs_no_fault_to_be_stuck_but_may_sync_again_and_again() {
 }
 
 #[test]
+fn a_node_that_stops_without_a_fault_is_left_to_max_lag() {
+    let mut plan = plan(4);
+    plan.invariants.max_lag = 50;
+    let mut sim = Sim::up(&plan);
+    sim.syncing = Some(3);
+    sim.mode[3] = Mode::Stalled;
+    sim.run(15_000);
+    assert_eq!(sim.codes(), ["liveness/lag"]);
+}
+
+#[test]
 fn only_a_fault_that_can_hinder_the_node_stops_its_timeout() {
     let stress = |cpu| Disruption::Stress { cpu, memory: 1 };
     for (kind, target, codes) in [

@@ -10,12 +10,14 @@ impl RecoveryStatus<'_> {
     /// Describes how `node` is stuck: it says so although it follows the chain or, after a fault, it stays on another
     /// branch or takes no blocks. `None` if it is not, or if `max-lag` reports it.
     pub(crate) fn describe_stuck(&self, node: NodeId) -> Option<String> {
-        if self.follows_quorum(node) {
-            if let Some(unreadiness) = self.describe_unreadiness(node) {
-                return Some(unreadiness);
-            }
-        } else if !self.run.is_disabled(Invariant::MaxLag) && !self.run.plan().network.consensus.can_diverge() {
+        let checks_lag = !self.run.is_disabled(Invariant::MaxLag) && !self.run.plan().network.consensus.can_diverge();
+        if checks_lag && !self.follows_quorum(node) {
             return None;
+        }
+        if self.keeps_up(node)
+            && let Some(unreadiness) = self.describe_unreadiness(node)
+        {
+            return Some(unreadiness);
         }
         // The nodes may need a `mine` step to converge.
         if self.may_idle() {
@@ -25,6 +27,12 @@ impl RecoveryStatus<'_> {
         faults.find_map(|tracked| self.describe_stuck_after(tracked, node))
     }
 
+    /// Whether `node` follows the quorum, and has not stopped within `max_lag` of it.
+    fn keeps_up(&self, node: NodeId) -> bool {
+        let earlier = self.run.now().since(Ms(self.run.plan().timeouts.settle.0 / 2));
+        self.follows_quorum(node) && self.nodes[node].height() >= Some(self.chain.quorum_height_at(earlier))
+    }
+
     fn describe_stuck_after(&self, tracked: &FaultTrack, node: NodeId) -> Option<String> {
         let mark = tracked.awaited_catch_up()?.mark();
         if !self.must_recover(tracked.id()).contains(&node) {
@@ -32,6 +40,11 @@ impl RecoveryStatus<'_> {
         }
         if let Some(divergence) = self.describe_divergence(node, mark) {
             return Some(divergence);
+        }
+        if self.follows_quorum(node)
+            && let Some(unreadiness) = self.describe_unreadiness(node)
+        {
+            return Some(unreadiness);
         }
         let track = &self.nodes[node];
         // A node that syncs gains blocks, and a chain that makes none has its own finding.
