@@ -4,6 +4,7 @@
 //! the comments and the order of the keys, which is also the order of networks and groups. The text of a loaded
 //! scenario has no base files and no relative paths (see `standalone`), so the result is valid in any directory.
 
+pub(crate) mod repeatable;
 pub(crate) mod standalone;
 #[cfg(test)]
 mod tests;

@@ -188,7 +188,11 @@ fn the_explorations_of_earlier_releases_resume() {
     for release in RELEASES {
         let project = unpack(release);
         let before = project.read("exploration/results.jsonl");
-        project.write("buggy-node", &format!("#!/bin/sh\nexec {:?} \"$@\"\n", support::exe()));
+        // An exploration of format 3 has the checksum of this script, and would check its failure again with another.
+        let script = "#!/bin/sh\nif [ -e started ]; then echo \"panic: the home is not new\"; exit 2; fi\n\
+                      touch started\nexec trialnet \"$@\"\n";
+        project.write("buggy-node", script);
+        fs::os::unix::fs::symlink(support::exe(), project.path("trialnet")).unwrap();
         fs::set_permissions(project.path("buggy-node"), std::fs::Permissions::from_mode(0o755)).unwrap();
         let listed = project.expect("explore base.toml --list", 0);
         let features = Vec::from_iter(listed.lines().filter_map(|line| line.split_whitespace().nth(1)));

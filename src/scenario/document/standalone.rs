@@ -80,7 +80,7 @@ impl Additions {
     }
 }
 
-pub(crate) fn append_table(text: &mut String, name: &str, table: Table) {
+pub(super) fn append_table(text: &mut String, name: &str, table: Table) {
     let mut document = DocumentMut::new();
     document.insert(name, Item::Table(table));
     text.push('\n');
@@ -121,7 +121,7 @@ fn with_name(file: &str, text: &str) -> String {
 }
 
 /// Returns the scenario `text` with further `lines` before its first key.
-pub(crate) fn insert_at_top(text: &str, lines: &str) -> String {
+pub(super) fn insert_at_top(text: &str, lines: &str) -> String {
     // Editors look for the schema in the first line.
     let header = text
         .split_inclusive('\n')
