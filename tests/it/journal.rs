@@ -51,6 +51,24 @@ fn a_repetition_has_the_recorded_parameters_and_names_a_changed_binary() {
 }
 
 #[test]
+fn a_printed_command_reads_a_masked_parameter_from_the_environment() {
+    let project = Project::new();
+    project.write(
+        "a.toml",
+        &scenario("params.auth = { default = 'none', env = 'LOGIN' }", "true"),
+    );
+    for (variable, reference) in [("API_TOKEN", "<secret:API_TOKEN>"), ("LOGIN", "<secret:LOGIN>")] {
+        let mut plan = support::trialnet(&project.path(""));
+        plan.args(["plan", "a.toml", "--json", "--set", &format!("auth={reference}")]);
+        let printed = capture(plan.env(variable, "c2VjcmV0LXZhbHVl"), 0);
+        assert!(
+            printed.contains("\"auth\": ") && !printed.contains("\"auth\": \"none\""),
+            "{printed}"
+        );
+    }
+}
+
+#[test]
 #[ignore = "starts node processes"]
 fn a_run_directory_repeats_its_run_in_another_checkout() {
     let project = Project::new();

@@ -14,11 +14,9 @@ use crate::suite::portable_path;
 pub(super) fn reproduce_command(file: &Path, is_copy: bool, report: &Report, plan: &Plan) -> String {
     let mut command = vec![format!("trialnet run {}", quote(&file.to_string_lossy()))];
     for (name, value) in &plan.params {
-        // The command reads a masked value from the environment again.
-        let mut masked = secrets::referenced_variables(value.as_str().unwrap_or_default());
-        let is_from_environment = masked.any(|source| !source.starts_with("params."));
+        // Loading replaces a masked value with that of the environment, or asks for it.
         let is_stored = is_copy && secrets::referenced_variables(&text_of(value)).next().is_none();
-        if !is_from_environment && !is_stored && !plan.matrix.contains_key(&format!("params.{name}")) {
+        if !is_stored && !plan.matrix.contains_key(&format!("params.{name}")) {
             command.push(format!("--set {name}={}", quote(&portable_path(&text_of(value)))));
         }
     }
@@ -95,6 +93,15 @@ mod tests {
             "trialnet run a.toml --set binary=./build/node --seed 42"
         );
         assert_eq!(command(true), "trialnet run a.toml --seed 42");
+    }
+
+    #[test]
+    fn a_masked_parameter_does_not_fall_back_to_its_default() {
+        let mut plan = sample::plan();
+        plan.params
+            .insert("auth".into(), secrets::reference("API_TOKEN").into());
+        let command = reproduce_command(Path::new("a.toml"), false, &sample::passed(), &plan);
+        assert_eq!(command, "trialnet run a.toml --set auth='<secret:API_TOKEN>' --seed 42");
     }
 
     #[test]

@@ -101,6 +101,7 @@ pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mu
     {
         let parameter = &entry.value.0;
         let assigned = assignments.get(&name.value).cloned();
+        let assigned = assigned.filter(|text| !refers_to_own_variable(text, parameter));
         if !is_identifier(&name) {
             let help = "use letters, digits and underscores, and start with a letter";
             out.push(invalid(&name.at, format!("invalid parameter name `{name}`"), help));
@@ -157,6 +158,13 @@ pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mu
             params.insert(Spanned::new(name.at, name.value.into()), table);
         }
     }
+}
+
+/// Returns whether `text`, which a `reproduce` line assigns, only stands for the value of the parameter's variable.
+fn refers_to_own_variable(text: &str, parameter: &Parameter) -> bool {
+    let variable = parameter.env.value();
+    // A part of a value is labeled `VARIABLE.partN`.
+    secrets::referenced_variables(text).any(|label| label.split('.').next() == variable.as_deref())
 }
 
 /// Returns the templates that give the mnemonics of accounts, in any network.
