@@ -161,6 +161,25 @@ fn a_failure_that_is_not_repeated_stays() {
 }
 
 #[test]
+fn a_failure_follows_the_content_of_its_scenario() {
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, keys: &str| fs::write(dir.path().join(name), format!("{keys}\n{BASE}")).unwrap();
+    write("large.toml", "params.size = 40");
+    write("small.toml", "params.size = 4");
+    document(dir.path(), "run large.toml", 96);
+    fs::remove_file(dir.path().join("large.toml")).unwrap();
+    let gone = document(dir.path(), "list . --failed", 0);
+    assert_eq!((&gone["runs"], names(&gone["not_run"])), (&json!([]), vec!["large"]));
+
+    write("old.toml", "params.size = 40");
+    write("large.toml", "seed = 1");
+    assert_eq!(
+        names(&document(dir.path(), "list . --failed", 0)["runs"]),
+        ["large", "old"]
+    );
+}
+
+#[test]
 fn shards_are_merged() {
     let dir = project();
     document(dir.path(), "run . --shard 1/2 --dir shards/1", 96);

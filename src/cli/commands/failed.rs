@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use trialnet_model::plan::secrets;
 use trialnet_report::exit;
 use trialnet_report::run_dir::RUNS;
-use trialnet_report::suite::{Failure, RunIdentity, RunParameter, read_failures, read_project_failures};
+use trialnet_report::suite::{Failure, RunIdentity, RunParameter, portable_path, read_failures, read_project_failures};
 use trialnet_scenario::{Assignments, RunOutline};
 
 use super::catalog::{Candidate, Catalog, ScenarioFile};
@@ -81,26 +81,42 @@ fn is_elsewhere(catalog: &Catalog<'_>, file: &Path, is_in_project: bool) -> bool
     !given.any(|path| real.starts_with(path)) && (is_in_project || file.exists())
 }
 
-/// Returns the runs that are the `failed` one. There are several only if its file is unknown or has moved.
+/// Returns the runs that can be the `failed` one: those with its name and, unless one of these is unchanged, those with
+/// its content. So a new scenario does not stand for one that has been renamed to make room for it.
 fn find_runs<'a>(catalog: &'a Catalog<'_>, failed: &RunIdentity) -> Vec<Candidate<'a>> {
     let real_path = Path::new(&failed.file).canonicalize().ok();
-    let mut by_name = Vec::new();
-    let mut by_content = Vec::new();
+    let mut found = Vec::new();
+    let mut has_file = real_path.is_none();
     for file in &catalog.files {
-        if real_path.is_some() && file.real_path != real_path {
-            continue;
-        }
-        // Another file that always had this name does not stand for one that is gone.
-        let may_have_name = real_path.is_some() || !failed.has_namesake || is_same_path(&file.path, &failed.file);
+        let may_have_name = match &real_path {
+            Some(_) => file.real_path == real_path,
+            // Another file that always had this name does not stand for one that is gone.
+            None => !failed.has_namesake || is_same_path(&file.path, &failed.file),
+        };
+        has_file |= may_have_name;
         if may_have_name && file.runs.iter().any(|run| failed.name.starts_with(&run.scenario)) {
-            by_name.extend(find_in_file(catalog, file, failed, |run| run.name == failed.name));
-        }
-        let has_content = |run: &RunOutline| Some(&run.hash) == failed.hash.as_ref();
-        if by_name.is_empty() && file.runs.iter().any(has_content) {
-            by_content.extend(find_in_file(catalog, file, failed, has_content));
+            found.extend(find_in_file(catalog, file, failed, |run| run.name == failed.name));
         }
     }
-    if by_name.is_empty() { by_content } else { by_name }
+    if !has_file || found.iter().any(|named| Some(&named.run.hash) == failed.hash.as_ref()) {
+        return found;
+    }
+    for file in &catalog.files {
+        if file.runs.iter().any(|run| Some(&run.hash) == failed.hash.as_ref()) {
+            found.extend(find_in_file(catalog, file, failed, |run| has_content(run, failed)));
+        }
+    }
+    found
+}
+
+/// Returns whether `run` does what the `failed` one did. Two scenarios may differ only in the defaults of parameters.
+fn has_content(run: &RunOutline, failed: &RunIdentity) -> bool {
+    let mut defaults = failed.params.iter().filter(|(_, param)| !param.is_given);
+    Some(&run.hash) == failed.hash.as_ref()
+        && defaults.all(|(name, was)| {
+            let now = run.values.get(name);
+            now.is_some_and(|now| now.is_given || portable_path(&now.text) == was.value)
+        })
 }
 
 /// Returns whether two paths can name one file of two checkouts.

@@ -72,7 +72,9 @@ pub(super) fn run(args: &MergeArgs, json_ui: &Ui) -> Result {
 fn explain(error: MergeError) -> CommandError {
     let help = match error {
         MergeError::Read(error) => return error.into(),
-        MergeError::NoShard => "pass the `--dir` of each shard, or a directory that contains them",
+        MergeError::NoShard | MergeError::SingleRun(_) => {
+            "pass the `--dir` of each shard, or a directory that contains them"
+        }
         MergeError::Duplicate(..) => "give each CI job another number, or remove the directory of the earlier attempt",
         MergeError::DifferentSuites(..) => {
             "give every shard the same files, options and binaries, and remove earlier results"

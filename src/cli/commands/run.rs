@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use clap::{Args, ValueEnum, ValueHint};
+use itertools::Itertools as _;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use trialnet_model::sync::lock;
@@ -211,6 +212,7 @@ fn load_selected(args: &RunArgs, ui: &Ui) -> Result<(Vec<QueuedRun>, Journal)> {
     }
     let mut loaded = own.iter().zip(catalog.load(&own, ui)?).peekable();
 
+    let seeds = own.iter().counts_by(|run| (&run.file.path, &run.run.name));
     let mut journal = Journal::new(args.select.shard, args.repetitions());
     let mut runs = Vec::new();
     for (candidate, shard) in &selection.runs {
@@ -218,6 +220,7 @@ fn load_selected(args: &RunArgs, ui: &Ui) -> Result<(Vec<QueuedRun>, Journal)> {
             identity: catalog.identify(candidate),
             shard: *shard,
             repetition: (args.repetitions() > 1).then_some(1),
+            shows_seed: seeds.get(&(&candidate.file.path, &candidate.run.name)) > Some(&1),
             skip: candidate.run.skip.clone(),
             repeats: candidate.repeats.iter().map(|failure| failure.run.clone()).collect(),
         };

@@ -86,6 +86,9 @@ pub struct SelectedRun {
     pub shard: usize,
     /// From 1; `None` if the suite runs each scenario once.
     pub repetition: Option<usize>,
+    /// Whether the label has the seed, because `--failed` repeats the scenario with several.
+    #[serde(default)]
+    pub shows_seed: bool,
     /// Why the run is skipped; `None` if it is not.
     pub skip: Option<String>,
     /// The earlier failures that this run stands for, although its name, its file or a default may have changed.
@@ -97,7 +100,8 @@ impl SelectedRun {
     /// Returns the name under which reports show the run, such as `kill in a/kill.toml #2`.
     #[must_use]
     pub fn label(&self) -> String {
-        format!("{}{}", self.identity.label(), prefixed(" #", self.repetition))
+        let seed = prefixed(" with seed ", self.identity.seed.filter(|_| self.shows_seed));
+        format!("{}{seed}{}", self.identity.label(), prefixed(" #", self.repetition))
     }
 }
 

@@ -174,6 +174,19 @@ fn all_shards_give_one_suite() {
 }
 
 #[test]
+fn results_that_are_no_shard_are_refused_or_named() {
+    let temp = tempfile::tempdir().unwrap();
+    write_shard(temp.path(), 1, |_| {});
+    write_shard(temp.path(), 2, |_| {});
+    let single = temp.path().join("single");
+    RunDir::create(&single, &sample::plan(), "").unwrap();
+    let named = Shards::find(&[temp.path().to_owned(), single]);
+    assert!(matches!(named, Err(MergeError::SingleRun(_))), "{named:?}");
+    let [note] = merge(temp.path()).unwrap().notes.try_into().unwrap();
+    assert!(note.ends_with("single are no shard, and are left out"), "{note}");
+}
+
+#[test]
 fn a_shard_that_is_incomplete_prevents_a_pass() {
     let damages: [fn(&Path); 3] = [
         |shard| fs::remove_dir_all(shard).unwrap(),

@@ -23,6 +23,9 @@ pub enum MergeError {
     /// The search has found no shard.
     #[error("found no directory of `trialnet run --shard`")]
     NoShard,
+    /// This directory, which the user has named, is that of a single run.
+    #[error("{} is a single run, and not a shard", .0.display())]
+    SingleRun(PathBuf),
     /// Two directories have this shard.
     #[error("shard {} is in both {} and {}", .0, .1.display(), .2.display())]
     Duplicate(Shard, PathBuf, PathBuf),
@@ -39,6 +42,8 @@ pub enum MergeError {
 pub struct Shards {
     count: usize,
     by_number: BTreeMap<usize, Journal>,
+    /// The directories of other runs and suites that the search has found.
+    left_out: Vec<PathBuf>,
 }
 
 impl Shards {
@@ -48,8 +53,12 @@ impl Shards {
     /// If there is none, or if they do not belong together. A missing shard is not an error.
     pub fn find(dirs: &[PathBuf]) -> Result<Self, MergeError> {
         let mut found = Vec::new();
+        let mut left_out = Vec::new();
         for dir in dirs {
-            search(dir, true, &mut found)?;
+            if dir.join(PLAN).exists() {
+                return Err(MergeError::SingleRun(dir.clone()));
+            }
+            search(dir, true, &mut found, &mut left_out)?;
         }
         let (first, others) = found.split_first().ok_or(MergeError::NoShard)?;
         for other in others {
@@ -65,6 +74,7 @@ impl Shards {
         let mut shards = Self {
             count: shard_of(first).count,
             by_number: BTreeMap::new(),
+            left_out,
         };
         for journal in found {
             let shard = shard_of(&journal);
@@ -118,6 +128,12 @@ impl Shards {
                 }
             }
         }
+        for dir in &self.left_out {
+            whole.add_note(&format!(
+                "the results in {} are no shard, and are left out",
+                dir.display()
+            ));
+        }
         whole.finish(end)?;
         // The fold comes first, because a journal that is being written does not read the runs that were killed.
         let suite = whole.fold();
@@ -137,16 +153,24 @@ fn first_repetition(journal: &Journal) -> Vec<&SelectedRun> {
         .collect()
 }
 
-fn search(dir: &Path, is_given: bool, found: &mut Vec<Journal>) -> Result<(), RunDirError> {
+fn search(
+    dir: &Path,
+    is_given: bool,
+    found: &mut Vec<Journal>,
+    left_out: &mut Vec<PathBuf>,
+) -> Result<(), RunDirError> {
     if !dir.is_dir() {
         return Err(RunDirError::Missing(dir.to_owned()));
     }
     if dir.join(PLAN).exists() {
+        left_out.push(dir.to_owned());
         return Ok(());
     }
     if let Some(journal) = Journal::read(dir)? {
         if is_given || journal.header.shard.is_some() {
             found.push(journal);
+        } else {
+            left_out.push(dir.to_owned());
         }
         return Ok(());
     }
@@ -154,7 +178,7 @@ fn search(dir: &Path, is_given: bool, found: &mut Vec<Journal>) -> Result<(), Ru
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         if entry.file_type()?.is_dir() {
-            search(&entry.path(), false, found)?;
+            search(&entry.path(), false, found, left_out)?;
         }
     }
     Ok(())
@@ -264,7 +288,11 @@ fn copy_entries(
 
 /// Gives the runs of a shard without an end the reason why they have no result.
 fn abandon_shard(whole: &mut Journal, shard: Shard, problem: &str) {
-    let error = format!("shard {shard} {problem}");
+    let part = match shard {
+        Shard::WHOLE => "the suite".to_owned(),
+        _ => format!("shard {shard}"),
+    };
+    let error = format!("{part} {problem}");
     let mut lost = Vec::new();
     for (number, run) in whole.histories().iter().enumerate() {
         if run.selected.shard == shard.number && whole.owes(run.selected) && whole.exit_code_of(run).is_none() {
@@ -272,7 +300,7 @@ fn abandon_shard(whole: &mut Journal, shard: Shard, problem: &str) {
         }
     }
     if lost.is_empty() {
-        whole.add_missing(format!("shard {shard}"), &error);
+        whole.add_missing(part, &error);
     }
     for run in lost {
         whole.abandon(run, &error);
