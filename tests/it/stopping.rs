@@ -295,6 +295,7 @@ fn a_session_outlasts_a_typo_and_a_shell_outlasts_a_restart() {
         ("status", 0),
         ("env", 0),
         ("inject --id smoke run='./tpyo.sh'", 2),
+        ("inject expect.rpc={command='tpyo',equals='1'}", 2),
         ("inject --id smoke run='true'", 0),
         ("down", 0),
     ] {

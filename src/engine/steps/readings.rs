@@ -102,9 +102,21 @@ pub(super) fn record_kept_value(network: &Network, step: usize) {
 
 async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
     let connection = network.connection(node);
+    let mut may_refuse = network
+        .plan
+        .step_at(step)
+        .is_some_and(|step| network.plan.can_refuse(step));
     loop {
         let sent = Instant::now();
         let reading = Box::pin(read(&connection, source, variables)).await;
+        // If the node is well, then the request itself is wrong, and would otherwise end the session.
+        if std::mem::take(&mut may_refuse)
+            && let Reading::Failed(RpcFailure::NotSent, detail) = &reading
+            && is_in_sync(network, node).await
+        {
+            let failure = StepFailure::infra(InfraCode::InvalidRequest, "a request that trialnet can send", detail);
+            return network.record_step(step, failure.into());
+        }
         if let Some((id, value)) = kept_id(network, step).zip(reading.value()) {
             network.results.insert(id, json!({ "value": value }));
         }
@@ -116,6 +128,11 @@ async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSou
         });
         sleep_until(sent + POLL_INTERVAL.duration()).await;
     }
+}
+
+async fn is_in_sync(network: &Network, node: &str) -> bool {
+    let node = node.to_owned();
+    network.engine.query(move |judge| judge.view().is_in_sync(&node)).await
 }
 
 /// Scrapes the plan's metrics from every node and service until the network is removed.

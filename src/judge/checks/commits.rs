@@ -127,8 +127,8 @@ impl Commits {
         Debt::Overdue
     }
 
-    /// Whether the transactions of `load` were waiting for a busy chain just before or just after it accepted `tx`, or
-    /// it has worked off a backlog since. A chain is busy if at least every second block holds one of them.
+    /// Whether the transactions of `load` were waiting for full blocks just before or just after the chain accepted
+    /// `tx`, or it has worked off a backlog since. At least every second block must hold one of them.
     fn was_overloaded(&self, view: &View, step: &Step, load: &Load, tx: &UncommittedTx) -> bool {
         let track = &view.steps[step.index];
         let commits = track.load().commits_by_height(load);
@@ -149,7 +149,11 @@ impl Commits {
         let start = tx.height.saturating_sub(length).max(track.start_height());
         let end = last_commit.clamp(tx.height.saturating_add(shortest), tx.height.saturating_add(length));
         for (from, to) in [(start, tx.height), (tx.height, end)] {
-            if from < to && commits.count(from + 1..=to).saturating_mul(2) >= to - from {
+            // Waits alone also vary with skipped slots and late polls.
+            if from < to
+                && commits.count(from + 1..=to).saturating_mul(2) >= to - from
+                && track.load().may_have_filled(&(from + 1..=to))
+            {
                 return true;
             }
         }

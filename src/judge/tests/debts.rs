@@ -174,6 +174,23 @@ fn a_busy_chain_is_overloaded_only_while_transactions_wait_longer_than_usual() {
 }
 
 #[test]
+fn blocks_that_had_room_show_no_overload() {
+    for (largest, debt) in [(4, Debt::Overload), (5, Debt::Overload), (8, Debt::Overdue)] {
+        let mut load = LoadSim::begin(&load_plan());
+        load.blocks_until(1000, 4, failed(0));
+        record_wait(&mut load.sim, 1);
+        load.blocks_until(1200, largest, failed(0));
+        let tx = accept(&load.sim);
+        for time in (1400..=12_000).step_by(BLOCK as usize) {
+            load.blocks_until(time, 4, failed(0)).totals(accepted(time / 10));
+            record_wait(&mut load.sim, 4);
+        }
+        load.at(14_000);
+        assert_eq!(load.sim.judge.debt("l", &tx), debt, "{largest}");
+    }
+}
+
+#[test]
 fn blocks_that_were_observed_late_are_no_wait() {
     let mut load = LoadSim::begin(&load_plan());
     load.blocks_until(2000, 1, failed(0));

@@ -37,7 +37,10 @@ impl InfraCode {
     /// nodes and trialnet's control of them are then intact.
     #[must_use]
     pub const fn is_mistake_in_step(self) -> bool {
-        matches!(self, Self::Command | Self::InvalidTx | Self::Render)
+        matches!(
+            self,
+            Self::Command | Self::InvalidRequest | Self::InvalidTx | Self::Render
+        )
     }
 
     /// Returns whether trialnet has lost control of the nodes, so that liveness can no longer be judged.

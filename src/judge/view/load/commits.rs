@@ -27,6 +27,11 @@ impl Block {
     pub(crate) fn included(&self) -> u64 {
         self.latencies.count() + self.results.failed
     }
+
+    /// Returns the number of all transactions in the block.
+    fn size(&self) -> u64 {
+        self.included() + self.results.unmatched
+    }
 }
 
 /// The results of the transactions that were looked up.
@@ -125,6 +130,19 @@ impl LoadTrack {
             by_height: blocks.map(|block| (block.height, block.included())).collect(),
             spacing: 1,
         }
+    }
+
+    /// Returns whether the blocks at these `heights` can have been full: most of those with transactions of the load
+    /// have nearly as many as its largest block. That is also the answer if no block was read.
+    pub(crate) fn may_have_filled(&self, heights: &RangeInclusive<u64>) -> bool {
+        let blocks = self.blocks.iter().filter(|block| block.included() > 0);
+        let largest = blocks.clone().map(Block::size).max().unwrap_or(0);
+        let (mut full, mut all) = (0_u64, 0);
+        for block in blocks.filter(|block| heights.contains(&block.height)) {
+            full += u64::from(4 * block.size() >= 3 * largest);
+            all += 1;
+        }
+        2 * full >= all
     }
 
     /// Adds up the transactions of `load` in some of its blocks.

@@ -24,7 +24,16 @@ const CREDENTIAL_ENDINGS: [&str; 10] = [
     "TOKEN",
 ];
 /// The words that do so only at the end of a name.
-const CREDENTIAL_LAST_WORDS: [&str; 7] = ["AUTH", "AUTHORIZATION", "JWT", "PASS", "PAT", "PRIVATEKEY", "PWD"];
+const CREDENTIAL_LAST_WORDS: [&str; 8] = [
+    "AUTH",
+    "AUTHORIZATION",
+    "COOKIE",
+    "JWT",
+    "PASS",
+    "PAT",
+    "PRIVATEKEY",
+    "PWD",
+];
 /// The last words of names whose values only describe a credential, or a blockchain's token.
 const DESCRIBING_WORDS: [&str; 16] = [
     "ADDR", "ADDRESS", "ALGO", "AMOUNT", "BACKEND", "CONTRACT", "DENOM", "DIR", "FILE", "ID", "NAME", "PATH", "SUPPLY",
