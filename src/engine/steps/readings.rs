@@ -114,7 +114,11 @@ async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSou
             && let Reading::Failed(RpcFailure::NotSent, detail) = &reading
             && is_in_sync(network, node).await
         {
-            let failure = StepFailure::infra(InfraCode::InvalidRequest, "a request that trialnet can send", detail);
+            let failure = StepFailure::infra(
+                InfraCode::InvalidRequest,
+                "a request that trialnet can send".to_owned(),
+                detail,
+            );
             return network.record_step(step, failure.into());
         }
         if let Some((id, value)) = kept_id(network, step).zip(reading.value()) {
