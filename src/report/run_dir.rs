@@ -9,8 +9,8 @@ use std::path::Path;
 use fs_err as fs;
 
 pub use self::location::{
-    HOME, LATEST, RUNS, RunDirAllocator, create_git_ignored, default_path, link_latest, register, relative_path,
-    short_path,
+    HOME, LATEST, RUNS, RunDirAllocator, create_git_ignored, default_path, link_latest, portable_path, register,
+    relative_path, short_path,
 };
 pub(crate) use self::record_writer::RecordWriter;
 pub use self::writer::RunDir;

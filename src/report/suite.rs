@@ -23,7 +23,7 @@ use trialnet_model::verdict::{Report, Verdict};
 use trialnet_model::{Ms, ScenarioPlan, count};
 
 pub use self::failures::{Failure, read_failures, read_project_failures};
-pub use self::identity::{Checksums, RunIdentity, RunParameter, SelectedRun, portable_path};
+pub use self::identity::{Checksums, RunIdentity, RunParameter, SelectedRun};
 pub use self::journal::{Journal, NotRun, OWN_DIR, SuiteEnd};
 pub use self::merge::{MergeError, Shards};
 pub use self::shard::Shard;

@@ -135,6 +135,13 @@ fn failed_runs_are_repeated_with_their_seeds() {
 #[test]
 fn a_failure_that_is_not_repeated_stays() {
     let dir = project();
+    let write_ab = |keys: &str| {
+        fs::write(
+            dir.path().join("ab.toml"),
+            format!("extends = 'base.toml'\nseed = 1\n{keys}"),
+        )
+    };
+    write_ab("tags = ['smoke']").unwrap();
     document(dir.path(), "run . --tag smoke", 96);
     document(dir.path(), "run seeds.toml --only seed-1", 96);
     let one = document(dir.path(), "run . --failed --only ab", 96);
@@ -146,11 +153,7 @@ fn a_failure_that_is_not_repeated_stays() {
     fs::rename(dir.path().join("a.toml"), dir.path().join("renamed.toml")).unwrap();
     fs::remove_file(dir.path().join("broken.toml")).unwrap();
     fs::remove_file(dir.path().join("seeds.toml")).unwrap();
-    fs::write(
-        dir.path().join("ab.toml"),
-        "extends = 'base.toml'\nskip = 'later'\nseed = 1",
-    )
-    .unwrap();
+    write_ab("skip = 'later'").unwrap();
     let listed = document(dir.path(), "list . --failed", 0);
     assert_eq!(names(&listed["runs"]), ["renamed"]);
     let rest = document(dir.path(), "run . --failed --only ab --only seeds", 102);

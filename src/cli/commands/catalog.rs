@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use trialnet_model::BackendKind;
 use trialnet_model::plan::secrets;
 use trialnet_report::exit;
-use trialnet_report::suite::{Failure, RunIdentity, RunParameter, portable_path};
+use trialnet_report::run_dir::portable_path;
+use trialnet_report::suite::{Failure, RunIdentity, RunParameter};
 use trialnet_report::ui::Ui;
 use trialnet_scenario::{Assignments, Inputs, LoadedScenario, RunOutline, load_file_text, outline, read_source};
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use trialnet_model::plan::secrets;
 use trialnet_report::exit;
-use trialnet_report::run_dir::RUNS;
-use trialnet_report::suite::{Failure, RunIdentity, RunParameter, portable_path, read_failures, read_project_failures};
+use trialnet_report::run_dir::{RUNS, portable_path};
+use trialnet_report::suite::{Failure, RunIdentity, RunParameter, read_failures, read_project_failures};
 use trialnet_scenario::{Assignments, RunOutline};
 
 use super::catalog::{Candidate, Catalog, ScenarioFile};

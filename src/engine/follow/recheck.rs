@@ -226,8 +226,9 @@ impl<'a> MissingTxs<'a> {
                 lock(&network.txs.expiring_nodes).insert(node.clone());
             }
             let is_expiring = lock(&network.txs.expiring_nodes).contains(node);
-            let has_kept_entries =
-                self.oldest_indexed < u64::MAX && !has_run_since(network, node, self.oldest_indexed).await;
+            let (name, oldest) = (node.clone(), self.oldest_indexed);
+            let is_from_before_start = move |judge: &Judge| judge.view().has_started_after(&name, oldest);
+            let has_kept_entries = network.engine.query(is_from_before_start).await;
             if is_expiring || has_kept_entries || self.has_expired(hash, height).await? {
                 return Some(false);
             }

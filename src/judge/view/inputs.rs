@@ -144,7 +144,7 @@ impl View {
             Difference::Reads => Some(count(self.inputs.reads.get(&node)?.count, "read")),
             Difference::Settings => Some(self.inputs.settings.get(&node)?.join(", ")),
             Difference::Restart if track.process().restarted().is_empty() => None,
-            Difference::Restart => Some(format!("a restart at height {}", track.process().start_height())),
+            Difference::Restart => Some(format!("a restart at height {}", track.process().start_heights().1)),
             Difference::Replay | Difference::StateSync if !track.started() => None,
             Difference::Replay => Some("a replay from the genesis".to_owned()),
             Difference::StateSync => Some("state sync".to_owned()),

@@ -314,7 +314,16 @@ impl View {
     pub fn has_run_since(&self, node: &str, height: u64) -> bool {
         self.nodes
             .find(node)
-            .is_some_and(|node| node.process().start_height() < height)
+            .is_some_and(|node| node.process().start_heights().1 < height)
+    }
+
+    /// Whether a process of the node was started after the chain had reached `height`. For the heights around a start,
+    /// neither this nor [`Self::has_run_since`] holds.
+    #[must_use]
+    pub fn has_started_after(&self, node: &str, height: u64) -> bool {
+        self.nodes
+            .find(node)
+            .is_some_and(|node| height <= node.process().start_heights().0)
     }
 
     /// Whether a node responds, and either reports that it is syncing or is at least two blocks behind the quorum.

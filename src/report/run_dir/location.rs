@@ -49,6 +49,17 @@ pub fn relative_path(path: &Path) -> PathBuf {
     path.trim_prefix(&current).to_owned()
 }
 
+/// Returns a path below the current directory as `./PATH`, which means the same in any checkout, and other text as it
+/// is.
+#[must_use]
+pub fn portable_path(text: &str) -> String {
+    let relative = relative_path(Path::new(text));
+    if relative == Path::new(text) {
+        return text.to_owned();
+    }
+    format!("./{}", relative.display())
+}
+
 /// Points [`LATEST`] under `base` at `run_dir`. Does nothing if `base` has no [`HOME`], so that a run with a directory
 /// of its own writes nowhere else.
 ///

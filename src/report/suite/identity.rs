@@ -104,14 +104,3 @@ impl SelectedRun {
         format!("{}{seed}{}", self.identity.label(), prefixed(" #", self.repetition))
     }
 }
-
-/// Returns a path below the current directory as `./PATH`, which means the same in any checkout, and other text as it
-/// is.
-#[must_use]
-pub fn portable_path(text: &str) -> String {
-    let relative = relative_path(Path::new(text));
-    if relative == Path::new(text) {
-        return text.to_owned();
-    }
-    format!("./{}", relative.display())
-}

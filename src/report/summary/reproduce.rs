@@ -7,7 +7,7 @@ use trialnet_model::record::reading::text_of;
 use trialnet_model::verdict::Report;
 use trialnet_model::{BackendKind, Plan};
 
-use crate::suite::portable_path;
+use crate::run_dir::portable_path;
 
 /// Returns the command that reproduces a run: the same seed and, for a `[matrix]`, the same combination.
 /// `is_copy` says that `file` is in the run directory, and so has the parameters and the cluster file itself.

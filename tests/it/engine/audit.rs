@@ -261,3 +261,14 @@ async fn an_index_that_a_restart_empties_on_one_node_with_whole_blocks_may_have_
         run_with_defects(plan.clone(), &defects).await.assert_verdict(verdict);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_from_just_after_a_restart_does_not_show_that_the_index_was_kept() {
+    let kill = fault("k", sample::KILL, &["validator-2"], FaultDuration::For(Ms(500)));
+    let plan = plan([commit_tx(), vec![wait(9), ("k", kill), wait(1), load(false)]].concat());
+    let blocks = 8000 / plan.network.block_time.0;
+    let defects = [(From::Step(3), &[2][..], NodeDefect::IndexExpires(blocks))];
+    run_with_defects(plan, &defects)
+        .await
+        .assert_verdict(Verdict::Inconclusive);
+}

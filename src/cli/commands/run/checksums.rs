@@ -10,7 +10,8 @@ use trialnet_agent::binary::running::checksum;
 use trialnet_model::definition::spec::Program;
 use trialnet_model::sync::lock;
 use trialnet_model::{Capability, Plan};
-use trialnet_report::suite::{Checksums, portable_path};
+use trialnet_report::run_dir::portable_path;
+use trialnet_report::suite::Checksums;
 use trialnet_scenario::LoadedScenario;
 
 /// The length of a checksum in a note.

@@ -72,7 +72,7 @@ impl History {
             loses_writes && tracked.planned().is_some() && tracked.targets().contains(&node)
         });
         // A process that started below the boundary has written the missing heights itself, so no restart lost them.
-        let predates_process = process.start_height() >= below.saturating_sub(1).max(1);
+        let predates_process = process.start_heights().1 >= below.saturating_sub(1).max(1);
         let may_be_damaged = has_disk_fault || predates_process;
         // Damage does not follow the chain's tip.
         let was_seen_to_prune = self.boundaries.get(&(node, query)).is_some_and(|previous| {

@@ -13,8 +13,8 @@ pub(crate) struct Process {
     alive: Option<bool>,
     /// When a process was last started.
     started_at: Ms,
-    /// An upper bound for the chain's height at that time; 0 if the process was started with the network.
-    start_height: u64,
+    /// The least and the greatest height that the chain can have had then; 0 if the process started with the network.
+    start_heights: (u64, u64),
     /// The last period in which trialnet held a sync of the node for a trigger. Its end is the latest possible one
     /// until the sync is released.
     held_sync: Range<Ms>,
@@ -48,8 +48,8 @@ impl Process {
         self.started_at
     }
 
-    pub(crate) const fn start_height(&self) -> u64 {
-        self.start_height
+    pub(crate) const fn start_heights(&self) -> (u64, u64) {
+        self.start_heights
     }
 
     pub(crate) const fn held_sync(&self) -> &Range<Ms> {
@@ -85,9 +85,9 @@ impl Process {
         self.supervisor_silent && self.alive == Some(true)
     }
 
-    /// Records that a component has been started for the `generation`-th time, with the chain at most at `height`.
-    pub(in crate::view) fn on_started(&mut self, now: Ms, height: u64, component: &str, generation: u32) {
-        self.start_height = height;
+    /// Records that a component has been started for the `generation`-th time, with the chain between `heights`.
+    pub(in crate::view) fn on_started(&mut self, now: Ms, heights: (u64, u64), component: &str, generation: u32) {
+        self.start_heights = heights;
         self.alive = Some(true);
         self.started_at = now;
         self.crashed = false;

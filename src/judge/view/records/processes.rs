@@ -96,15 +96,15 @@ impl View {
         // A restart after a crash needs no finding of its own.
         let is_new = !is_expected && !node.process().crashed();
         let joins = !self.nodes.is_service(node_id) && !node.is_started_by_fault() && (!node.started() || by_step);
-        let height = if self.run.ready().is_some() {
-            self.chain.highest_possible_height(&self.run)
+        let heights = if self.run.ready().is_some() {
+            (self.chain.max_height(), self.chain.highest_possible_height(&self.run))
         } else {
-            0
+            (0, 0)
         };
 
         self.nodes
             .process_mut(node_id)
-            .on_started(self.run.now(), height, component, generation);
+            .on_started(self.run.now(), heights, component, generation);
         self.nodes.data_mut(node_id).on_process_started();
         if joins {
             self.nodes.begin_joining(&self.run, node_id);
