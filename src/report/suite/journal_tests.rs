@@ -257,6 +257,8 @@ fn shards_that_ran_different_things_are_refused() {
 #[test]
 fn a_failure_stays_until_the_same_run_passes() {
     type Change = fn(&mut SelectedRun);
+    /// The first verdict, the change to the run, the second verdict, and the failures that remain.
+    type Row = (Option<Verdict>, Change, Option<Verdict>, &'static [&'static str]);
     const PASSED: Option<Verdict> = Some(Verdict::Passed);
     let other_seed: Change = |run| run.identity.seed = Some(2);
     let rename: Change = |run| {
@@ -265,7 +267,7 @@ fn a_failure_stays_until_the_same_run_passes() {
             ..selected("renamed", 1)
         };
     };
-    let rows: [(Option<Verdict>, Change, Option<Verdict>, &[&str]); 13] = [
+    let rows: [Row; 13] = [
         (Some(Verdict::SafetyViolated), |_| {}, PASSED, &[]),
         (
             Some(Verdict::SafetyViolated),
