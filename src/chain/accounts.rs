@@ -100,8 +100,8 @@ pub fn ethereum_address(plan: &Plan, name: &str) -> [u8; 20] {
 
 /// Returns the template variable `accounts`: a list of tables with the strings `name`, `balance`, `address`,
 /// `mnemonic`, `private_key` (32 bytes in hex) and `public_key` (33 bytes in hex). The last three are empty for an
-/// account that is only an address, and one whose mnemonic has `secret = true` lacks `private_key`. The address has Ethereum's
-/// format, unless the chain has its own.
+/// account that is only an address, and one whose mnemonic has `secret = true` lacks `private_key`. The address has
+/// Ethereum's format, unless the chain has its own.
 #[must_use]
 pub fn describe_accounts(chain: &dyn Chain, plan: &Plan) -> Value {
     let mut accounts = Vec::new();

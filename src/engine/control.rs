@@ -39,8 +39,8 @@ pub struct AcceptedStep {
     /// The step's index in the plan.
     pub index: usize,
     /// Receives the step's result when the step has ended or, for a background step, at once. An error means that
-    /// the step was refused for a mistake in its text, and does not count. The channel closes without a value if the run
-    /// ends first.
+    /// the step was refused for a mistake in its text, and does not count. The channel closes without a value if the
+    /// run ends first.
     pub result: oneshot::Receiver<Result<StepReport, InfraError>>,
 }
 

@@ -209,7 +209,7 @@ tables! {
         /// Absolute path of the project: its Git repository, or else the directory in which trialnet was started.
         directory: String = required,
         /// Path of the scenario file in the project. The checkout is the nearest directory above the current one that
-        /// has this file.
+        /// has this file, or else its directory.
         file: String = required,
     }
 

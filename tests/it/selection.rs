@@ -141,6 +141,7 @@ fn a_failure_that_is_not_repeated_stays() {
             format!("extends = 'base.toml'\nseed = 1\n{keys}"),
         )
     };
+    fs::remove_file(dir.path().join("broken.toml")).unwrap();
     write_ab("tags = ['smoke']").unwrap();
     document(dir.path(), "run . --tag smoke", 96);
     document(dir.path(), "run seeds.toml --only seed-1", 96);
@@ -151,7 +152,6 @@ fn a_failure_that_is_not_repeated_stays() {
     );
 
     fs::rename(dir.path().join("a.toml"), dir.path().join("renamed.toml")).unwrap();
-    fs::remove_file(dir.path().join("broken.toml")).unwrap();
     fs::remove_file(dir.path().join("seeds.toml")).unwrap();
     write_ab("skip = 'later'").unwrap();
     let listed = document(dir.path(), "list . --failed", 0);
@@ -180,6 +180,32 @@ fn a_failure_follows_the_content_of_its_scenario() {
         names(&document(dir.path(), "list . --failed", 0)["runs"]),
         ["large", "old"]
     );
+}
+
+#[test]
+fn another_scenario_with_the_same_text_does_not_stand_for_a_failed_one() {
+    for (twin, selected) in [("x/twin.toml", "."), ("y/s.toml", "."), ("y/twin.toml", "x")] {
+        let dir = tempfile::tempdir().unwrap();
+        for file in ["x/s.toml", twin] {
+            fs::create_dir_all(dir.path().join(file).parent().unwrap()).unwrap();
+            fs::write(dir.path().join(file), BASE).unwrap();
+        }
+        document(dir.path(), &format!("run {selected}"), 96);
+        fs::remove_file(dir.path().join("x/s.toml")).unwrap();
+        let listed = document(dir.path(), "list . --failed", 0);
+        assert_eq!(names(&listed["not_run"]).len(), 1, "{twin}: {listed}");
+    }
+}
+
+#[test]
+fn a_directory_of_results_is_not_taken_for_scenarios() {
+    let dir = project();
+    document(dir.path(), "run . --tag smoke", 96);
+    document(dir.path(), "run . --tag smoke --dir suite", 96);
+    document(dir.path(), "run a.toml --dir single", 96);
+    for results in ["suite", "single"] {
+        document(dir.path(), &format!("run . --failed {results}"), 2);
+    }
 }
 
 #[test]

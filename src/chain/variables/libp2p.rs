@@ -15,7 +15,8 @@ pub(super) fn describe_identity(seed: KeySeed, node: &str) -> Value {
     // Field 1 is the key type, of which 2 is secp256k1. Field 2 is the key, after its length.
     let private = [vec![0x08, 2, 0x12, 32], hex::decode(key.private()).unwrap_or_default()].concat();
     let public = [vec![0x08, 2, 0x12, 33], key.compressed_point()].concat();
-    json!({ "private": secret(BASE64.encode(private)), "public": BASE64.encode(&public), "id": encode_peer_id(&public) })
+    let private = secret(BASE64.encode(private));
+    json!({ "private": private, "public": BASE64.encode(&public), "id": encode_peer_id(&public) })
 }
 
 /// Returns the peer ID of a 37-byte public key message: its identity multihash, in base58.

@@ -20,7 +20,8 @@ use super::query::{is_unknown_method, query};
 use super::tx::{self, SignerData, build_tx, encode_address, module_address};
 use super::{CosmosSdk, account, expected_sequence, genesis, proto, schema};
 
-/// The gas limit if the simulation fails and the sender is rich enough. The transaction may still succeed after a pending one.
+/// The gas limit if the simulation fails and the sender is rich enough. The transaction may still succeed after a
+/// pending one.
 const FALLBACK_GAS: u64 = 2_000_000;
 /// The additional gas for each byte of such a transaction.
 const FALLBACK_GAS_PER_BYTE: u64 = 30;

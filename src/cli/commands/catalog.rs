@@ -26,6 +26,8 @@ pub(super) struct Catalog<'a> {
     pub(super) files: Vec<ScenarioFile>,
     /// How many of the files have a run of each name.
     name_counts: BTreeMap<String, usize>,
+    /// How many runs have each [`content_of`].
+    content_counts: BTreeMap<Vec<String>, usize>,
 }
 
 pub(super) struct ScenarioFile {
@@ -63,6 +65,7 @@ impl<'a> Catalog<'a> {
     ) -> Result<Self> {
         let mut files = Vec::new();
         let mut name_counts = BTreeMap::new();
+        let mut content_counts = BTreeMap::new();
         for path in find_files(paths, ui)? {
             let mut file = ScenarioFile {
                 text: read_source(&path).ok(),
@@ -73,6 +76,7 @@ impl<'a> Catalog<'a> {
             file.runs = file.outline(&args.params.assignments(), seed);
             for run in &file.runs {
                 *name_counts.entry(run.name.clone()).or_default() += 1;
+                *content_counts.entry(content_of(run)).or_default() += 1;
             }
             files.push(file);
         }
@@ -83,6 +87,7 @@ impl<'a> Catalog<'a> {
             backend,
             files,
             name_counts,
+            content_counts,
         })
     }
 
@@ -130,6 +135,7 @@ impl<'a> Catalog<'a> {
             name: run.name.clone(),
             file: file.path.to_string_lossy().into_owned(),
             has_namesake: self.name_counts.get(&run.name).is_some_and(|files| *files > 1),
+            has_twin: self.content_counts.get(&content_of(run)).is_some_and(|runs| *runs > 1),
             hash: Some(run.hash.clone()),
             params,
             backend: Some(*backend),
@@ -181,6 +187,12 @@ impl<'a> Catalog<'a> {
             Vec::new()
         })
     }
+}
+
+/// Returns the hash of a run and the values of its parameters.
+fn content_of(run: &RunOutline) -> Vec<String> {
+    let values = run.values.iter().map(|(name, value)| format!("{name}={}", value.text));
+    [run.hash.clone()].into_iter().chain(values).collect()
 }
 
 impl ScenarioFile {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use trialnet_model::plan::secrets;
 use trialnet_report::exit;
+use trialnet_report::layout::PLAN;
 use trialnet_report::run_dir::{RUNS, portable_path};
 use trialnet_report::suite::{Failure, RunIdentity, RunParameter, read_failures, read_project_failures};
 use trialnet_scenario::{Assignments, RunOutline};
@@ -26,6 +27,14 @@ pub(super) struct Failed<'a> {
 
 /// Reads the failures in `dir`, or else those of the project, and finds their runs. Fails if there are no failures.
 pub(super) fn find<'a>(catalog: &'a Catalog<'_>, dir: Option<&Path>) -> Result<Failed<'a>> {
+    if let Some(path) = catalog
+        .paths
+        .iter()
+        .find(|path| dir.is_none() && has_only_results(catalog, path))
+    {
+        let error = CommandError::usage(format!("{} has no scenarios to repeat", path.display()));
+        return Err(error.with_help(format!("to repeat its failures, write `--failed={}`", path.display())));
+    }
     let mut failed = Failed {
         failures: read(dir)?,
         ..Failed::default()
@@ -50,6 +59,12 @@ pub(super) fn find<'a>(catalog: &'a Catalog<'_>, dir: Option<&Path>) -> Result<F
         }
     }
     Ok(failed)
+}
+
+/// Returns whether `path` was probably meant as the value of `--failed`, which needs an equals sign.
+fn has_only_results(catalog: &Catalog<'_>, path: &Path) -> bool {
+    let has_scenario = path == Path::new(".") || catalog.files.iter().any(|file| file.path.starts_with(path));
+    path.join(PLAN).is_file() || path.is_dir() && !has_scenario
 }
 
 fn read(dir: Option<&Path>) -> Result<Vec<Failure>> {
@@ -98,11 +113,15 @@ fn find_runs<'a>(catalog: &'a Catalog<'_>, failed: &RunIdentity) -> Vec<Candidat
             found.extend(find_in_file(catalog, file, failed, |run| run.name == failed.name));
         }
     }
-    if !has_file || found.iter().any(|named| Some(&named.run.hash) == failed.hash.as_ref()) {
+    if !has_file || failed.has_twin || found.iter().any(|named| Some(&named.run.hash) == failed.hash.as_ref()) {
         return found;
     }
+    // Relative paths and commands mean something else in another directory.
+    let directory = std::path::absolute(&failed.file).ok();
+    let directory = directory.and_then(|file| file.parent()?.canonicalize().ok());
     for file in &catalog.files {
-        if file.runs.iter().any(|run| Some(&run.hash) == failed.hash.as_ref()) {
+        let is_beside = directory.is_none() || directory.as_deref() == file.real_path.as_deref().and_then(Path::parent);
+        if is_beside && file.runs.iter().any(|run| Some(&run.hash) == failed.hash.as_ref()) {
             found.extend(find_in_file(catalog, file, failed, |run| has_content(run, failed)));
         }
     }
@@ -221,7 +240,11 @@ fn compare(catalog: &Catalog<'_>, run: &mut Candidate<'_>, failure: &Failure) ->
     }
     if new.name != old.name {
         run.notes.push(format!("{} has been renamed to {}", old.name, new.name));
-    } else if old.hash.is_some() && new.hash != old.hash {
+    } else if !old.file.is_empty() && !is_same_path(&run.file.path, &old.file) && !Path::new(&old.file).exists() {
+        run.notes
+            .push(format!("{} has moved from {} to {}", old.name, old.file, new.file));
+    }
+    if old.hash.is_some() && new.hash != old.hash {
         run.notes
             .push(format!("the scenario of {} has changed since it failed", new.name));
     }

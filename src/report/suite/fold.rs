@@ -10,7 +10,7 @@ use trialnet_model::verdict::Report;
 
 use super::identity::{Checksums, SelectedRun};
 use super::journal::{Journal, JournalEntry, NotRun, OWN_DIR, SuiteEnd};
-use super::{Attempt, RunResult, Suite};
+use super::{Attempt, RunResult, Status, Suite};
 use crate::exit;
 use crate::layout::{RunDirError, VERDICT};
 use crate::run_dir::relative_path;
@@ -70,6 +70,17 @@ impl Journal {
         runs
     }
 
+    /// Returns the checksums that each binary, image and file has had in any attempt.
+    pub(super) fn checksums(&self) -> BTreeMap<&str, BTreeSet<&str>> {
+        let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+        for attempt in self.histories().into_iter().flat_map(|run| run.attempts) {
+            for (name, checksum) in attempt.checksums {
+                all.entry(name.as_str()).or_default().insert(checksum.as_str());
+            }
+        }
+        all
+    }
+
     /// Returns whether the command owes a result for `run`.
     pub(super) fn owes(&self, run: &SelectedRun) -> bool {
         run.skip.is_none() && self.header.shard.is_none_or(|shard| shard.number == run.shard)
@@ -108,11 +119,21 @@ impl Journal {
                 _ => {}
             }
         }
-        if end.is_none() && suite.not_run.is_empty() {
-            suite.not_run.push(NotRun {
-                name: "any further runs".to_owned(),
-                error: Some(UNFINISHED.to_owned()),
-            });
+        for (name, _) in self
+            .checksums()
+            .into_iter()
+            .filter(|(_, checksums)| checksums.len() > 1)
+        {
+            suite
+                .notes
+                .push(format!("{name} has changed between the runs of this suite"));
+        }
+        match end {
+            None if suite.not_run.is_empty() => suite.explain_early_end(UNFINISHED),
+            Some(end) if end.exit_code != exit::PASSED && suite.looks_successful() => {
+                suite.explain_early_end(&format!("the suite has ended early, with exit code {}", end.exit_code));
+            }
+            _ => {}
         }
         if !suite.not_run.is_empty() {
             suite.count_exit_code(exit::INCONCLUSIVE);
@@ -244,6 +265,23 @@ fn read_killed_run(dir: &Path) -> Option<(ScenarioPlan, Report)> {
 }
 
 impl Suite {
+    /// Returns whether the JUnit file would have neither a failure nor an error.
+    fn looks_successful(&self) -> bool {
+        let mut statuses = self.results.iter().map(RunResult::status);
+        statuses.all(Status::is_success) && self.not_run.iter().all(|run| run.error.is_none())
+    }
+
+    /// Gives the runs that had no turn this `error`. If there are none, later repetitions may have been lost.
+    fn explain_early_end(&mut self, error: &str) {
+        if self.not_run.is_empty() {
+            let name = "any further runs".to_owned();
+            self.not_run.push(NotRun { name, error: None });
+        }
+        for run in &mut self.not_run {
+            run.error = Some(error.to_owned());
+        }
+    }
+
     fn count_exit_code(&mut self, exit_code: u8) {
         self.exit_code = exit::worst([self.exit_code, exit_code]);
     }

@@ -21,6 +21,8 @@ pub struct RunIdentity {
     pub file: String,
     /// Whether another of the command's files has a run with this name.
     pub has_namesake: bool,
+    /// Whether another of the command's runs has the same content and parameters.
+    pub has_twin: bool,
     /// The SHA-256 checksum of the composed scenario, without its name and its parameters; `None` if it is unknown.
     pub hash: Option<String>,
     /// The parameters by name, without the secret ones and those of the `[matrix]`.

@@ -19,6 +19,7 @@ fn selected(name: &str, shard: usize) -> SelectedRun {
         name: name.to_owned(),
         file: format!("{name}.toml"),
         has_namesake: false,
+        has_twin: false,
         hash: Some(name.to_owned()),
         params: [("release".to_owned(), RunParameter { value, is_given: true })].into(),
         backend: Some(BackendKind::Local),
@@ -127,6 +128,43 @@ fn a_run_that_was_killed_has_failed_only_if_its_records_prove_it() {
         );
         assert!(suite.dir.join("fork/report.html").is_file());
     }
+}
+
+#[test]
+fn a_suite_that_ends_between_its_runs_has_an_error() {
+    for (runs, exit_code) in [
+        (1, exit::INTERRUPTED),
+        (2, exit::INTERRUPTED),
+        (2, exit::INFRASTRUCTURE),
+    ] {
+        let temp = tempfile::tempdir().unwrap();
+        let mut journal = begin(temp.path(), None, &[selected("a", 1), selected("b", 1)][..runs]);
+        attempt(&mut journal, 0, "a", Verdict::Passed);
+        let wall_time = Ms(0);
+        journal.finish(SuiteEnd { exit_code, wall_time }).unwrap();
+        let suite = journal.fold();
+        assert_eq!(suite.exit_code, exit_code);
+        assert_eq!(suite.junit().unwrap().matches("<error ").count(), 1);
+    }
+}
+
+#[test]
+fn a_binary_that_changes_during_a_shard_is_named_and_prevents_a_merge() {
+    let temp = tempfile::tempdir().unwrap();
+    write_shard(temp.path(), 2, |_| {});
+    let shard = Some(Shard { number: 1, count: 2 });
+    let mut journal = begin(&temp.path().join("1"), shard, &[selected("a", 1), selected("b", 2)]);
+    attempt(&mut journal, 0, "a", Verdict::Infrastructure);
+    journal.start(0, "a-2", [("noded".to_owned(), "cd".repeat(32))].into());
+    assert_eq!(
+        journal.fold().notes,
+        ["noded has changed between the runs of this suite"]
+    );
+    let error = merge(temp.path()).unwrap_err().to_string();
+    assert!(
+        error.ends_with("noded: SHA-256 abababababab and cdcdcdcdcdcd"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Merges the directories of a suite's shards into one directory, which is like that of a suite that was not split.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -236,12 +236,17 @@ fn compare_runs(one: &RunIdentity, other: &RunIdentity) -> Option<String> {
 fn compare_checksums(shards: &[Journal]) -> Result<(), MergeError> {
     let mut seen = BTreeMap::new();
     for shard in shards {
-        let attempts = shard.histories().into_iter().flat_map(|run| run.attempts);
-        for (name, checksum) in attempts.flat_map(|attempt| attempt.checksums).collect::<BTreeSet<_>>() {
-            let (dir, first) = *seen.entry(name).or_insert((&shard.dir, checksum));
-            if first != checksum && *dir != shard.dir {
-                let difference = format!("{name}: SHA-256 {first:.12} and {checksum:.12}");
-                return Err(MergeError::DifferentSuites(dir.clone(), shard.dir.clone(), difference));
+        for (name, checksums) in shard.checksums() {
+            let (dir, first) = seen.entry(name).or_insert_with(|| (&shard.dir, checksums.clone()));
+            if *first != checksums {
+                let both = first.iter().chain(&checksums).unique();
+                let shown = both.map(|checksum| format!("{checksum:.12}")).join(" and ");
+                let difference = format!("{name}: SHA-256 {shown}");
+                return Err(MergeError::DifferentSuites(
+                    dir.to_path_buf(),
+                    shard.dir.clone(),
+                    difference,
+                ));
             }
         }
     }

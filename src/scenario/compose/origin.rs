@@ -50,6 +50,12 @@ fn find_checkout(old: &Path, file: &Path, copy: &Path, current: &Path) -> PathBu
             return directory.to_owned();
         }
     }
+    // The file may have been renamed in this checkout.
+    if let Some(parent) = file.parent().filter(|parent| parent.file_name().is_some())
+        && let Some(directory) = current.ancestors().find(|directory| directory.join(parent).is_dir())
+    {
+        return directory.to_owned();
+    }
     if old.is_dir() {
         return old.to_owned();
     }
@@ -98,5 +104,7 @@ mod tests {
         }
         assert_eq!(relocated(temp.path(), "checkout/src"), expected("checkout"));
         assert_eq!(relocated(temp.path(), "other"), expected("ci"), "this is no checkout");
+        std::fs::remove_file(temp.path().join("checkout/tests/a.toml")).unwrap();
+        assert_eq!(relocated(temp.path(), "checkout"), expected("checkout"));
     }
 }
