@@ -15,6 +15,8 @@ use crate::view::View;
 use crate::view::load::LoadOutcome;
 
 const LOAD: CheckId = CheckId::Mandatory("load");
+/// How many blocks may follow the last one that was read for a load whose backlog lasts.
+const LAST_BLOCKS: u64 = 3;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Loads {
@@ -65,7 +67,10 @@ impl Loads {
         let Some(load) = LoadView::find(view, id) else { return };
         let failure = view.txs.by_id().get(id).and_then(|tx| tx.failure());
         let outcome = load.check_commits(failure.is_some());
-        let draft = outcome_draft(view, step.index, outcome).or_else(|| check_ramp(view, step, &load, ledger));
+        let draft = match (outcome, find_backlog(view, step)) {
+            (LoadOutcome::Missed(_), Some(other)) => Some(backlog_draft(view, step.index, other)),
+            _ => outcome_draft(view, step.index, outcome).or_else(|| check_ramp(view, step, &load, ledger)),
+        };
         let state = match draft {
             Some(mut draft) => {
                 if let Some(failure) = failure {
@@ -83,6 +88,33 @@ impl Loads {
         };
         self.results.push((None, state));
     }
+}
+
+/// Returns the ID of another load than that of `own` whose transactions are in the last blocks of the run. The run has
+/// waited for commits since all loads ended, so the chain is still working off that load's backlog.
+fn find_backlog<'a>(view: &'a View, own: &Step) -> Option<&'a str> {
+    for step in view.run.plan().steps.iter().filter(|step| step.index != own.index) {
+        if let Action::Load(load) = &step.action
+            && let Some(last) = view.steps[step.index]
+                .load()
+                .commits_by_height(load)
+                .by_height
+                .keys()
+                .next_back()
+            && last.saturating_add(LAST_BLOCKS) >= view.chain.quorum_height()
+        {
+            return Some(&load.id);
+        }
+    }
+    None
+}
+
+fn backlog_draft(view: &View, step: usize, other: &str) -> DraftFinding {
+    let expected = "the chain gets to the load's transactions before the run ends";
+    let observed =
+        format!("they were still behind the backlog of \"{other}\"; raise `timeouts.settle`, or wait for that");
+    let since = view.steps.began(&view.run, step);
+    DraftFinding::new(FindingCode::EvidenceNotEvaluated, since, expected, observed).in_step(step)
 }
 
 /// Whether the run has come to the end of its steps without a failure or an interruption.

@@ -224,3 +224,24 @@ fn the_waiver_of_an_overload_gives_the_share_that_was_lost() {
         "13 % of \"l\" was not committed (1 of 8 tracked transactions), under overload"
     );
 }
+
+#[test]
+fn a_load_behind_the_backlog_of_another_one_has_no_result() {
+    let mut plan = load_plan();
+    let Action::Load(first) = plan.steps[0].action.clone() else {
+        unreachable!()
+    };
+    let id = "late".to_owned();
+    plan.step(Some("late"), Action::Load(Load { id, ..first }));
+    for (backlog_until, expected) in [(12_000, "evidence/not-evaluated"), (8000, "expect/load")] {
+        let mut load = LoadSim::begin(&plan);
+        load.sim.began(1);
+        load.sim.push(Record::Followed { id: "late".to_owned() });
+        load.blocks_until(4000, 10, failed(0));
+        load.sim.push(Record::Phase(Phase::Settling));
+        load.blocks_until(backlog_until, 10, failed(0)).at(12_000);
+        load.sim.push(Record::Phase(Phase::TearingDown));
+        let of_late = load.sim.findings.iter().filter(|finding| finding.step == Some(1));
+        assert_eq!(Vec::from_iter(of_late.map(|finding| finding.code.as_str())), [expected]);
+    }
+}
