@@ -40,7 +40,7 @@ impl Suite {
             let names = list(&runs.iter().map(|run| &run.name).collect_vec(), MAX_NAMES);
             lines.push(format_labeled(
                 &paint::warn("ERROR"),
-                &format!("{error}: {names}"),
+                &format!("{names}: {error}"),
                 width,
             ));
         }
