@@ -49,6 +49,11 @@ impl RunMetrics {
         networks.into_iter().map(Self::read_network).collect()
     }
 
+    /// Adds the scenario's `file` to its name, so that the run is not pooled with those of a namesake.
+    pub fn qualify(&mut self, file: &Path) {
+        self.report.scenario = format!("{} in {}", self.report.scenario, file.display());
+    }
+
     fn read_network(mut run: StoredRun) -> Result<Self, RunDirError> {
         let plan = run.plan.first().clone();
         let mut judge = Judge::new(&plan);

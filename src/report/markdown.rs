@@ -28,7 +28,7 @@ pub fn row(result: &RunResult) -> String {
         .findings
         .first()
         .map(|first| as_code(&finding::one_line(first, FINDING_WIDTH)));
-    let (scenario, finding) = (as_code(&report.scenario), finding.unwrap_or_default());
+    let (scenario, finding) = (as_code(&result.name), finding.unwrap_or_default());
     format!(
         "| {mark} {} | {scenario} | {} | {finding} |\n",
         result.describe_verdict(),

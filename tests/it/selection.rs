@@ -198,6 +198,31 @@ fn another_scenario_with_the_same_text_does_not_stand_for_a_failed_one() {
 }
 
 #[test]
+fn a_failure_keeps_its_file_in_another_directory_of_the_project() {
+    let dir = tempfile::tempdir().unwrap();
+    let other = dir.path().join("other");
+    fs::create_dir(&other).unwrap();
+    for directory in [dir.path(), &other] {
+        fs::write(directory.join("a.toml"), BASE).unwrap();
+    }
+    document(dir.path(), "run a.toml --dir results", 96);
+    document(&other, "list a.toml --failed=../results", 4);
+    assert_eq!(
+        names(&document(&other, "list ../a.toml --failed=../results", 0)["runs"]),
+        ["a"]
+    );
+
+    let mut repeat = support::trialnet(dir.path());
+    let printed = crate::stopping::capture(repeat.args(["run", ".", "--repeat", "2", "--markdown", "table.md"]), 96);
+    assert!(printed.contains("a in other/a.toml  0 of 2 passed"), "{printed}");
+    assert!(
+        fs::read_to_string(dir.path().join("table.md"))
+            .unwrap()
+            .contains("`a in other/a.toml #2`")
+    );
+}
+
+#[test]
 fn a_directory_of_results_is_not_taken_for_scenarios() {
     let dir = project();
     document(dir.path(), "run . --tag smoke", 96);

@@ -134,6 +134,7 @@ impl<'a> Catalog<'a> {
         RunIdentity {
             name: run.name.clone(),
             file: file.path.to_string_lossy().into_owned(),
+            directory: std::env::current_dir().unwrap_or_default().display().to_string(),
             has_namesake: self.name_counts.get(&run.name).is_some_and(|files| *files > 1),
             has_twin: self.content_counts.get(&content_of(run)).is_some_and(|runs| *runs > 1),
             hash: Some(run.hash.clone()),

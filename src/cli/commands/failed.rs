@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use trialnet_model::plan::secrets;
 use trialnet_report::exit;
-use trialnet_report::layout::PLAN;
+use trialnet_report::layout::{PLAN, RunDirError};
 use trialnet_report::run_dir::{RUNS, portable_path};
 use trialnet_report::suite::{Failure, RunIdentity, RunParameter, read_failures, read_project_failures};
 use trialnet_scenario::{Assignments, RunOutline};
@@ -69,12 +69,12 @@ fn has_only_results(catalog: &Catalog<'_>, path: &Path) -> bool {
 
 fn read(dir: Option<&Path>) -> Result<Vec<Failure>> {
     let failures = match dir {
-        Some(dir) if dir.exists() => Some(read_failures(dir)?),
+        Some(dir) if dir.exists() => Some(read_failures(dir).map_err(explain)?),
         Some(_) => None,
         None => read_project_failures(Path::new(""))?,
     };
     let place = dir.unwrap_or(Path::new(RUNS)).display();
-    let Some(failures) = failures else {
+    let Some(mut failures) = failures else {
         let error = CommandError::usage(format!("no earlier run at {place}"));
         return Err(error.with_help("write `--failed=DIR`, with the directory that `--dir` gave the earlier run"));
     };
@@ -82,7 +82,19 @@ fn read(dir: Option<&Path>) -> Result<Vec<Failure>> {
         let message = format!("no run has failed in {place}");
         return Err(CommandError::new(exit::NOTHING_SELECTED, message));
     }
+    let current = std::env::current_dir().unwrap_or_default();
+    for failure in &mut failures {
+        failure.run.move_to(&current);
+    }
     Ok(failures)
+}
+
+fn explain(error: RunDirError) -> CommandError {
+    let RunDirError::NoPlan(dir) = error else {
+        return error.into();
+    };
+    let error = CommandError::usage(format!("{} is not the directory of a run or a suite", dir.display()));
+    error.with_help("name the `--dir` of one command; for the shards of a suite, that of `trialnet merge`")
 }
 
 /// Returns whether the command line leaves out the `file` of a failure. A file that is gone counts only in the list of

@@ -5,6 +5,7 @@ mod checksums;
 mod cluster;
 mod queue;
 
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -351,11 +352,32 @@ async fn print_suite(args: &RunArgs, suite: &Suite, ui: &Ui) {
         ui.out(&format!("\n{failure}"));
     }
     if args.repetitions() > 1 {
-        let dirs: Vec<_> = suite.results.iter().map(|result| result.last.dir.clone()).collect();
-        let read_all = move || dirs.iter().flat_map(|dir| RunMetrics::read(dir)).flatten().collect();
-        let metrics: Vec<_> = spawn_blocking(read_all).await.unwrap_or_default();
+        let namesakes = suite.selected.iter().filter(|run| run.identity.has_namesake);
+        let qualified: BTreeSet<_> = namesakes.map(|run| PathBuf::from(&run.identity.file)).collect();
+        let results = suite.results.iter();
+        let runs = results
+            .map(|run| (run.last.dir.clone(), run.file.clone()))
+            .collect_vec();
+        let metrics = spawn_blocking(move || read_metrics(&runs, &qualified))
+            .await
+            .unwrap_or_default();
         ui.out(&format!("\n{}", repeated::summary(&metrics)));
     }
+}
+
+/// Reads the metrics of `runs`, each a run directory and a scenario file. The names of those in the `qualified` files
+/// get that file. Blocks.
+fn read_metrics(runs: &[(PathBuf, PathBuf)], qualified: &BTreeSet<PathBuf>) -> Vec<RunMetrics> {
+    let mut all = Vec::new();
+    for (dir, file) in runs {
+        for mut metrics in RunMetrics::read(dir).unwrap_or_default() {
+            if qualified.contains(file) {
+                metrics.qualify(file);
+            }
+            all.push(metrics);
+        }
+    }
+    all
 }
 
 /// Makes `dir` the latest run, and lets `--failed` find its journal.

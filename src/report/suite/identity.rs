@@ -5,8 +5,9 @@ use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::BackendKind;
+use trialnet_model::files::find_project_root;
 
-use crate::run_dir::relative_path;
+use crate::run_dir::{portable_path, relative_path};
 use crate::text::prefixed;
 
 /// The SHA-256 checksum of each binary, image and included file of a run, by its name or path.
@@ -19,6 +20,8 @@ pub struct RunIdentity {
     pub name: String,
     /// The scenario file, as the command line has led to it; empty if it is unknown.
     pub file: String,
+    /// The current directory of the command, at which `file` and the given paths start; empty if it is unknown.
+    pub directory: String,
     /// Whether another of the command's files has a run with this name.
     pub has_namesake: bool,
     /// Whether another of the command's runs has the same content and parameters.
@@ -66,6 +69,25 @@ impl RunIdentity {
             backend: self.backend.map(BackendKind::as_str),
             seed: self.seed,
         }
+    }
+
+    /// Makes the relative paths start at the `current` directory, if the run was started elsewhere in its project. In
+    /// another checkout, they stay as they are.
+    pub fn move_to(&mut self, current: &Path) {
+        let old = PathBuf::from(&self.directory);
+        let is_in_project =
+            old.is_absolute() && (current.starts_with(&old) || find_project_root(&old) == find_project_root(current));
+        if old == current || !is_in_project {
+            return;
+        }
+        let resolve = |path: &str| old.join(path).components().collect::<PathBuf>().display().to_string();
+        self.file = resolve(&self.file);
+        for param in self.params.values_mut() {
+            if param.is_given && param.value.starts_with("./") {
+                param.value = portable_path(&resolve(&param.value));
+            }
+        }
+        self.directory = current.display().to_string();
     }
 
     /// Returns the name, with the file if that is needed to tell runs apart.

@@ -18,6 +18,7 @@ fn selected(name: &str, shard: usize) -> SelectedRun {
     let identity = RunIdentity {
         name: name.to_owned(),
         file: format!("{name}.toml"),
+        directory: String::new(),
         has_namesake: false,
         has_twin: false,
         hash: Some(name.to_owned()),
