@@ -77,6 +77,10 @@ fn is_number(value: &Value) -> bool {
     value.is_number() || value.as_str().is_some_and(would_round)
 }
 
+fn is_hex(value: &Value) -> bool {
+    value.as_str().is_some_and(|text| text.starts_with("0x"))
+}
+
 /// Returns the content of a string, or the JSON text of any other value.
 #[must_use]
 pub fn text_of(value: &Value) -> String {
@@ -103,8 +107,9 @@ impl Predicate {
         let mut holds = true;
         if let Some(expected) = &self.equals {
             // Two strings may be hashes, addresses, or versions such as 1.1 and 1.10.
-            let is_numeric = number.is_some() && (is_number(expected) || is_number(value));
-            holds &= text_of(expected) == text_of(value) || is_numeric && parse_number(expected) == number;
+            let is_numeric = is_number(expected) || is_number(value) || is_hex(expected) != is_hex(value);
+            holds &= text_of(expected) == text_of(value)
+                || is_numeric && number.is_some() && parse_number(expected) == number;
         }
         if self.at_least.is_some() || self.at_most.is_some() {
             let least = match &self.at_least {
@@ -264,13 +269,16 @@ mod tests {
     }
 
     #[test]
-    fn a_number_equals_its_text_but_two_strings_are_compared_as_text() {
+    fn a_number_equals_its_text_but_two_strings_in_one_base_are_compared_as_text() {
         for (expected, value, equal) in [
             (json!(16), json!("0x10"), true),
             (json!(16), json!(16.0), true),
             (json!("16"), json!(16), true),
             (json!(false), json!("false"), true),
             (json!({ "a": [1] }), json!({ "a": [1] }), true),
+            (json!("16"), json!("0x10"), true),
+            (json!("0x10"), json!("16"), true),
+            (json!("10"), json!("0x10"), false),
             (json!("0x010"), json!("0x10"), false),
             (json!(0), json!(null), false),
             (json!(0), json!(""), false),
