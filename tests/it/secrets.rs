@@ -309,6 +309,33 @@ fn a_stored_scenario_needs_its_credentials_again() {
 }
 
 #[test]
+fn a_filter_does_not_unmask_a_parameter() {
+    let dir = tempfile::tempdir().unwrap();
+    let scenario = r#"
+        params = { db_password = "", url = "" }
+        [network]
+        chain = "devnode"
+        validators = 1
+        files."upper.txt" = "{{ params.db_password | upper }}"
+        files."host.txt" = "{{ (params.url | split('@'))[-1] }}"
+        env.MODE = "{{ 'protected' if params.db_password else 'open' }}"
+    "#;
+    fs::write(dir.path().join("a.toml"), scenario).unwrap();
+    let url = format!("url=http://me:{URL_PASSWORD}@database.test");
+    for command in ["plan --json", "render"] {
+        let mut trialnet = support::trialnet(dir.path());
+        trialnet.args(command.split(' '));
+        trialnet.args(["a.toml", "--set", "db_password=Nn2urlPassQ", "--set", &url]);
+        let printed = crate::stopping::capture(&mut trialnet, 0);
+        assert!(!printed.contains("NN2URLPASSQ"), "{printed}");
+        assert!(
+            printed.contains("database.test") && printed.contains("protected"),
+            "{printed}"
+        );
+    }
+}
+
+#[test]
 fn a_parameter_is_masked_if_it_gives_a_mnemonic_or_has_a_password() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = r#"

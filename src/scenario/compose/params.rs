@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use indexmap::IndexMap;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::keys::mnemonic;
@@ -13,6 +14,9 @@ use trialnet_template::Templates;
 
 use crate::diag::{Problem, Span};
 use crate::raw::{self, At, Named, OptionalKey as _, Parameter, ParameterEntry, ParameterType};
+
+/// The length in bytes from which a text that a template makes of a masked parameter is masked too.
+const MIN_DERIVED: usize = 6;
 
 /// The texts that the command line gives to parameters, by parameter name.
 pub type Assignments = BTreeMap<String, String>;
@@ -51,6 +55,30 @@ impl Values {
             }
         }
         values
+    }
+
+    /// Masks the texts in the `result` of a `template` that has changed a masked parameter, as `| upper` does.
+    pub(super) fn mask_derived(&self, template: &str, result: &Value) {
+        let known = secrets::current().parameters();
+        if known.is_empty() {
+            return;
+        }
+        let syntax = Templates::of_text(template);
+        for (name, value) in &self.public {
+            let source = list_texts(value).join("\n");
+            let shown = known.mask_str(&source);
+            if shown == source || !syntax.read_entry("params", name) {
+                continue;
+            }
+            // The label stays the same when a stored scenario is loaded again.
+            let label = format!("params.{name}.{:.8}", hex::encode(Sha256::digest(template)));
+            for text in list_texts(result) {
+                let is_public = shown.contains(text) || template.contains(text);
+                if text.len() >= MIN_DERIVED && !is_public && !known.occur_in(text.as_bytes()) {
+                    secrets::add(&label, text);
+                }
+            }
+        }
     }
 }
 

@@ -144,7 +144,7 @@ impl Substitution<'_> {
             return None;
         }
         match self.variables.render(text) {
-            Ok(rendered) => self.count_inserted(rendered.into(), span),
+            Ok(rendered) => self.insert(text, rendered.into(), span),
             Err(error) => {
                 self.report_error(text, error, span);
                 None
@@ -226,7 +226,7 @@ impl Substitution<'_> {
             return None;
         }
         match self.variables.render_json(&expression.into()) {
-            Ok(value) => self.count_inserted(value, span),
+            Ok(value) => self.insert(expression, value, span),
             Err(error) => {
                 self.report_error(expression, error, span);
                 None
@@ -271,10 +271,11 @@ impl Substitution<'_> {
         );
     }
 
-    /// Returns the `value` of an expression, unless it makes the scenario too large.
-    fn count_inserted(&mut self, value: Value, span: &Span) -> Option<Value> {
+    /// Returns the `value` of a `template`, unless it makes the scenario too large.
+    fn insert(&mut self, template: &str, value: Value, span: &Span) -> Option<Value> {
         self.inserted += value.as_str().map_or_else(|| value.to_string().len(), str::len);
         if self.inserted <= MAX_INSERTED {
+            self.values.mask_derived(template, &value);
             return Some(value);
         }
         let message = format!(
