@@ -24,18 +24,22 @@ const RELEASES: [&str; 2] = ["stable", "candidate"];
 type Run = (usize, &'static str, u64);
 /// The exit code of each run that a command has selected; `None` if it has no result.
 type Results = BTreeMap<Run, Option<i32>>;
-/// The runs that have not passed, and whether each has a result.
-type List = BTreeMap<Run, bool>;
+/// The runs that have not passed, each under the name that it had then, and whether each has a result.
+type List = BTreeMap<(Run, String), bool>;
 
-/// Returns the `list` after a command with these `results`.
-fn apply(mut list: List, results: &Results) -> List {
+/// Returns the `list` after a command with these `results`. Only `--failed` follows a rename, for the failures that it
+/// has `carried`.
+fn apply(mut list: List, results: &Results, names: &[String], carried: &List) -> List {
     let is_selected = |run: &Run| results.keys().any(|other| (other.0, other.1) == (run.0, run.1));
-    list.retain(|run, has_result| *has_result || !is_selected(run));
+    list.retain(|(run, name), has_result| *has_result || *name != names[run.0] || !is_selected(run));
     for (run, code) in results {
-        match code {
-            Some(0) => drop(list.remove(run)),
-            Some(_) => drop(list.insert(*run, true)),
-            None => drop(list.entry(*run).or_insert(false)),
+        let key = (*run, names[run.0].clone());
+        let is_repeated = |other: &(Run, String)| other.0 == *run && carried.contains_key(other);
+        if code.is_some() {
+            list.retain(|other, _| *other != key && !is_repeated(other));
+        }
+        if *code != Some(0) && !list.keys().any(is_repeated) {
+            list.entry(key).or_insert(code.is_some());
         }
     }
     list
@@ -141,11 +145,11 @@ impl World {
         } else {
             self.expect(&line, exit_code(&results, is_complete));
         }
-        self.lists.push(apply(list.clone(), &results));
-        for (run, has_result) in list {
+        self.lists.push(apply(list.clone(), &results, &self.names, &list));
+        for (run, has_result) in list.clone() {
             self.list.entry(run).or_insert(has_result);
         }
-        self.list = apply(std::mem::take(&mut self.list), &results);
+        self.list = apply(std::mem::take(&mut self.list), &results, &self.names, &list);
         (results, has_ended)
     }
 
@@ -216,7 +220,7 @@ impl World {
             actual == code || actual == exit_code(&results, true),
             "{line}: {actual}, not {code}"
         );
-        self.lists.push(apply(List::new(), &results));
+        self.lists.push(apply(List::new(), &results, &self.names, &List::new()));
     }
 
     /// Repeats the failures of the project or of one directory, or those of one of their scenarios.
@@ -226,7 +230,7 @@ impl World {
             Some(list) => (format!("--failed=out/{dir}"), list.clone()),
             None => ("--failed".to_owned(), self.list.clone()),
         };
-        let mut runs = Vec::from_iter(list.keys().copied());
+        let mut runs = Vec::from_iter(runs_of(&list));
         if let Some(only) = runs.choose(&mut self.rng).map(|run| run.0)
             && self.rng.random()
         {
@@ -250,9 +254,13 @@ impl World {
             let listed: BTreeSet<Run> = runs
                 .map(|run| to_run(&run["name"], &run["params"], &run["seed"]))
                 .collect();
-            assert_eq!(listed, list.keys().copied().collect(), "{line}: {document}");
+            assert_eq!(listed, runs_of(list), "{line}: {document}");
         }
     }
+}
+
+fn runs_of(list: &List) -> BTreeSet<Run> {
+    list.keys().map(|(run, _)| *run).collect()
 }
 
 /// A run that states no parameter has the default.
