@@ -24,6 +24,7 @@ use trialnet_rpc::{Client, Rpc, Status};
 use trialnet_testutil::Relay;
 
 use crate::support::{exe, isolate, require_binary};
+use crate::wait::wait_until;
 
 const VERSIONS: [&str; 3] = ["0.37.18", "0.38.17", "1.0.1"];
 /// The timeout of each wait. It allows for a busy host; the waits normally take a few seconds.
@@ -160,21 +161,15 @@ impl Net {
     /// Waits until a node's status satisfies the predicate. Panics after [`TIMEOUT`].
     async fn wait_for_status(&self, index: usize, description: &str, predicate: impl Fn(&Status) -> bool) -> Status {
         let rpc = self.rpc(index);
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let response = rpc.status().await;
-            if let Ok(status) = &response
-                && predicate(status)
-            {
-                return status.clone();
-            }
-            if Instant::now() > deadline {
+        wait_until(description, async || match rpc.status().await {
+            Ok(status) if predicate(&status) => Ok(status),
+            response => {
                 let log = std::fs::read_to_string(self.home(index).join("log")).unwrap_or_default();
                 let tail: Vec<&str> = log.lines().rev().take(30).collect();
-                panic!("timed out waiting for {description}: {response:?}, log (latest first): {tail:#?}");
+                Err(format!("{response:?}, log (latest first): {tail:#?}"))
             }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        })
+        .await
     }
 }
 
@@ -318,14 +313,10 @@ async fn validators_connect_only_through_their_links() {
         relay.cut();
     }
     let nodes = [net.rpc(0), net.rpc(1)];
-    let deadline = Instant::now() + TIMEOUT;
-    while nodes[0].peers().await.unwrap().count + nodes[1].peers().await.unwrap().count > 0 {
-        assert!(
-            Instant::now() < deadline,
-            "the peers are still connected after their link was closed"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_until("the peers are disconnected", async || {
+        nodes[0].peers().await.unwrap().count + nodes[1].peers().await.unwrap().count == 0
+    })
+    .await;
     // CometBFT redials a lost peer every 5 to 8 seconds, so it would find any other route within this time.
     let end = Instant::now() + Duration::from_secs(10);
     while Instant::now() < end {

@@ -18,25 +18,12 @@ use serde_json::Value;
 use trialnet_devnode::{Config, Genesis, GenesisValidator, KeyFile, PeerConfig};
 
 use crate::support::{self, is_full_suite, rng};
+use crate::wait::block_until;
 
 /// The timeout of each wait. It allows for a busy host; a passing test needs far less.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of a request that is not expected to get a response.
 const NO_RESPONSE: Duration = Duration::from_secs(2);
-
-/// Polls `condition` until it returns `Ok`. Panics with the last error after [`TIMEOUT`].
-fn wait_until<T>(description: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        match condition() {
-            Ok(value) => return value,
-            Err(error) if Instant::now() > end => {
-                panic!("timed out after {TIMEOUT:?} waiting for {description}: {error}")
-            }
-            Err(_) => thread::sleep(Duration::from_millis(20)),
-        }
-    }
-}
 
 /// A node's home directory, addresses and process (`None` while it is down).
 struct Node {
@@ -103,7 +90,7 @@ impl Node {
     }
 
     fn wait_for_height(&self, height: u64) {
-        wait_until(&format!("{} at height {height}", self.name), || {
+        block_until(&format!("{} at height {height}", self.name), || {
             let now = self.height()?;
             if now >= height { Ok(()) } else { Err(format!("{now}")) }
         });
@@ -314,7 +301,7 @@ fn four_validators_make_progress_and_agree() {
     net.wait_for_height(6);
     net.assert_agreement();
     let node = &net.nodes[2];
-    wait_until("all peers", || {
+    block_until("all peers", || {
         let info = node.result("/net_info")?;
         let count = number(&info["n_peers"])?;
         if count == 3 {
@@ -399,7 +386,7 @@ fn a_repeatedly_killed_validator_never_double_votes() {
         for victim in &mut net.nodes[..2] {
             victim.start();
         }
-        wait_until("its RPC", || net.nodes[0].height());
+        block_until("its RPC", || net.nodes[0].height());
     }
     net.wait_for_blocks(12);
     net.assert_agreement();
@@ -456,7 +443,7 @@ fn a_second_node_on_the_same_data_waits_for_the_first_to_exit() {
     write_json(&home.join("config.json"), &config);
 
     successor.start();
-    wait_until("the successor to detect the locked data", || {
+    block_until("the successor to detect the locked data", || {
         let log = successor.log();
         if log.contains("the data directory is locked by another node") {
             Ok(())
@@ -516,7 +503,7 @@ fn transactions_are_committed_and_change_validators() {
     };
     let find = |node: &Node, response: &Value| -> Value {
         let hash = response["hash"].as_str().unwrap().to_owned();
-        wait_until("the transaction", || node.result(&format!("/tx?hash=0x{hash}")))
+        block_until("the transaction", || node.result(&format!("/tx?hash=0x{hash}")))
     };
     // Submits to a full node and queries another node.
     let response = send(&net.nodes[4], "colour=blue");
@@ -549,15 +536,11 @@ fn transactions_are_committed_and_change_validators() {
     let status = net.nodes[4].result("/status").unwrap();
     assert_eq!(status["validator_info"]["voting_power"], "7");
     // The new validator votes.
-    wait_until("a vote of the new validator", || {
+    block_until("a vote of the new validator", || {
         let wal = std::fs::read_to_string(net.nodes[4].home.join("data/wal.jsonl"));
         let me = status["validator_info"]["address"].as_str().unwrap();
         let voter = format!("\"voter\":\"{me}\"");
-        if wal.unwrap_or_default().contains(&voter) {
-            Ok(())
-        } else {
-            Err("none".into())
-        }
+        wal.unwrap_or_default().contains(&voter)
     });
     net.wait_for_blocks(6);
     net.assert_agreement();
@@ -572,7 +555,7 @@ fn full_nodes_relay_consensus_messages_and_transactions() {
     net.wait_for_height(5);
     let response = net.nodes[0].result("/broadcast_tx_sync?tx=0x613d62").unwrap();
     let hash = response["hash"].as_str().unwrap().to_owned();
-    wait_until("the transaction", || net.nodes[6].result(&format!("/tx?hash=0x{hash}")));
+    block_until("the transaction", || net.nodes[6].result(&format!("/tx?hash=0x{hash}")));
     net.assert_agreement();
     // Killing a relay splits the line into two halves without a quorum. Restarting it restores progress.
     net.nodes[3].kill();
@@ -661,7 +644,7 @@ fn nodes_that_dial_each_other_keep_one_connection() {
         net.wait_for_blocks(2);
     }
     for node in &net.nodes {
-        wait_until("two peers", || {
+        block_until("two peers", || {
             let info = node.result("/net_info")?;
             if info["n_peers"] == "2" {
                 Ok(())
@@ -685,7 +668,7 @@ fn a_peer_with_a_different_genesis_is_rejected() {
     for node in &net.nodes[..4] {
         node.wait_for_height(3);
     }
-    wait_until("the refusal", || {
+    block_until("the refusal", || {
         let log = net.nodes[0].log();
         if log.contains("rejected an inbound connection") {
             Ok(())

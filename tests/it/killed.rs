@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
@@ -13,6 +13,7 @@ use trialnet_agent::registry;
 use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict, repetitions, rng};
+use crate::wait::{block_until, block_within, none_of};
 
 /// Timeout for cleanup and other waits.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -174,34 +175,27 @@ impl TestRun {
 
     #[track_caller]
     fn assert_no_leftovers(&self, sockets: &Sockets) {
-        wait_until("leftovers remain", || {
-            let left = self.leftovers(sockets);
-            if left.is_empty() { Ok(()) } else { Err(left.join("\n")) }
-        });
+        block_within(TIMEOUT, "nothing is left", || none_of(&self.leftovers(sockets)));
     }
 
     /// Waits until `records.jsonl` contains `mark`.
     #[track_caller]
     fn wait_for_record(&self, mark: &str) {
-        let start = Instant::now();
-        while !self.records().contains(mark) {
-            assert!(start.elapsed() < Duration::from_secs(60), "{}", self.records());
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        block_until(mark, || self.records().contains(mark).ok_or_else(|| self.records()));
     }
 
     /// Waits until all three faults of [`SCENARIO`] are verified.
     #[track_caller]
     fn wait_for_faults(&mut self) {
-        let start = Instant::now();
-        while self.records().matches("\"verified\"").count() < 3 {
-            if let Some(status) = self.child.try_wait().unwrap() {
+        block_within(2 * TIMEOUT, "the faults are verified", || {
+            let records = self.records();
+            let is_done = records.matches("\"verified\"").count() >= 3;
+            if !is_done && let Some(status) = self.child.try_wait().unwrap() {
                 self.assert_interrupted();
                 panic!("the run ended before its faults were verified: {status}");
             }
-            assert!(start.elapsed() < 2 * TIMEOUT, "{}", self.records());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            is_done.ok_or(records)
+        });
     }
 
     #[track_caller]
@@ -214,12 +208,11 @@ impl TestRun {
     fn kill_with_supervisor(&mut self, supervisor_pid: u64) {
         kill_both(u64::from(self.child.id()), supervisor_pid);
         self.child.wait().unwrap();
-        wait_until("the local supervisor is still alive", || {
-            match self.is_supervisor_alive() {
-                true => Err(format!("process {supervisor_pid}")),
-                false => Ok(()),
-            }
-        });
+        block_within(
+            TIMEOUT,
+            &format!("the local supervisor {supervisor_pid} has exited"),
+            || !self.is_supervisor_alive(),
+        );
     }
 
     fn is_supervisor_alive(&self) -> bool {
@@ -258,16 +251,6 @@ impl TestRun {
         let text = String::from_utf8_lossy(&judged.stdout).into_owned() + &String::from_utf8_lossy(&judged.stderr);
         let acceptable = matches!(code, Some(3 | 96)) || ended && code == Some(0);
         assert!(acceptable, "exit code {code:?}:\n{text}");
-    }
-}
-
-/// Polls until the check returns `Ok`. Panics with the last error on timeout.
-#[track_caller]
-fn wait_until(what: &str, mut check: impl FnMut() -> Result<(), String>) {
-    let start = Instant::now();
-    while let Err(error) = check() {
-        assert!(start.elapsed() < TIMEOUT, "{what} after {TIMEOUT:?}:\n{error}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }
 
@@ -330,13 +313,10 @@ pub(crate) fn kill_both(trialnet: u64, supervisor_pid: u64) {
     use nix::sys::signal::Signal;
     send_signal(trialnet, Signal::SIGSTOP);
     let pid = u32::try_from(trialnet).unwrap();
-    let start = Instant::now();
-    while !trialnet_agent::process::process_table::process_status(pid)
-        .is_some_and(|process| process.run == trialnet_model::record::process::ExecutionState::Paused)
-    {
-        assert!(start.elapsed() < TIMEOUT, "process {pid} did not pause");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    block_until("trialnet is paused", || {
+        trialnet_agent::process::process_table::process_status(pid)
+            .is_some_and(|process| process.run == trialnet_model::record::process::ExecutionState::Paused)
+    });
     send_signal(supervisor_pid, Signal::SIGKILL);
     send_signal(trialnet, Signal::SIGKILL);
 }
@@ -393,9 +373,7 @@ fn gc_cleans_up_after_sigkill_of_both_at_random_moments() {
     let mut rng = rng();
     for _ in 0..trial_count() {
         let mut trial = TestRun::start();
-        wait_until("the run is not registered", || {
-            trial.entry().map(drop).ok_or_else(String::new)
-        });
+        block_until("the run is registered", || trial.entry());
         sleep_randomly(&mut rng);
         let (entry, sockets) = (trial.entry().unwrap(), trial.listening_sockets());
         trial.kill_with_supervisor(entry["supervisor"]["pid"].as_u64().unwrap());
@@ -586,7 +564,7 @@ fn a_third_signal_exits_and_leaves_cleanup_to_the_supervisor() {
             "trialnet exited before printing: {message}"
         );
         send_signal(u64::from(trial.child.id()), Signal::SIGTERM);
-        wait_until("the signal was not handled", || {
+        block_until("the signal is handled", || {
             let stderr_log = fs::read_to_string(&stderr_log).unwrap();
             if stderr_log.contains(message) {
                 Ok(())

@@ -12,11 +12,12 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use browser::{Browser, wait_until};
+use browser::Browser;
 use serde_json::Value;
 use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict};
+use crate::wait::block_until;
 
 /// A scenario that waits until its fault is healed manually.
 const SCENARIO: &str = r#"
@@ -133,7 +134,7 @@ fn http_request(method: &str, url: &str, end: &str) -> String {
 fn watch_follows_a_run_and_heals_its_fault() {
     let mut run = Run::start(&[]);
     let records = run.run_dir().join("records.jsonl");
-    wait_until("the fault is active", || {
+    block_until("the fault is active", || {
         if run.child.try_wait().unwrap().is_some() {
             run.assert_passed();
             panic!("the run ended before its fault was verified");

@@ -9,10 +9,12 @@ mod rate_limits;
 use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tempfile::TempDir;
 use tokio::sync::mpsc;
 use trialnet_agent::process::process_table;
 use trialnet_agent::registry;
@@ -31,6 +33,7 @@ use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::{NodeEvent, Record};
 
 use crate::support::{LAUNCHER, instrumented_exe};
+use crate::wait::wait_until;
 
 /// Hang guard, far longer than any operation here takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +50,8 @@ struct Net {
     addresses: Addresses,
     links: Vec<LinkId>,
     run: String,
-    dir: PathBuf,
+    /// Has the run directory and this test's own registry.
+    dir: Arc<TempDir>,
 }
 
 /// The configuration of a test network.
@@ -108,12 +112,18 @@ fn component(args: Vec<String>) -> Component {
 }
 
 impl Net {
-    /// Starts a network in `dir`, which also holds this test's own registry.
-    async fn up(dir: &Path, config: NetConfig) -> Self {
-        Self::try_up(dir, config).await.unwrap()
+    /// Starts a network of `nodes` without links.
+    async fn with_nodes(nodes: usize) -> Self {
+        Self::up(NetConfig {
+            nodes,
+            ..NetConfig::default()
+        })
+        .await
     }
 
-    async fn try_up(dir: &Path, config: NetConfig) -> Result<Self, InfraError> {
+    async fn up(config: NetConfig) -> Self {
+        let temporary = Arc::new(tempfile::tempdir().unwrap());
+        let dir = temporary.path();
         let NetConfig {
             nodes,
             links,
@@ -129,7 +139,7 @@ impl Net {
         let local = Local::new(options, tx);
         let requests: Vec<_> = (0..nodes).map(node_request).collect();
         let links: Vec<_> = links.into_iter().map(|(from, to)| link(from, to)).collect();
-        let addresses = local.reserve(&requests, &links).await?;
+        let addresses = local.reserve(&requests, &links).await.unwrap();
         let specs: Vec<_> = (0..nodes)
             .map(|index| {
                 let own = addresses.nodes[&name(index)].clone();
@@ -149,15 +159,19 @@ impl Net {
                 }
             })
             .collect();
-        local.apply(&specs).await?;
-        Ok(Self {
+        local.apply(&specs).await.unwrap();
+        Self {
             local,
             records,
             addresses,
             links,
             run,
-            dir: dir.to_path_buf(),
-        })
+            dir: temporary,
+        }
+    }
+
+    fn path(&self, relative: &str) -> PathBuf {
+        self.dir.path().join(relative)
     }
 
     async fn run_state(&self, index: usize) -> ExecutionState {
@@ -226,7 +240,7 @@ impl Net {
     }
 
     fn entry(&self) -> RunEntry {
-        registry::list_runs_in(&self.dir.join("state"))
+        registry::list_runs_in(&self.path("state"))
             .into_iter()
             .find(|entry| entry.run == self.run)
             .unwrap()
@@ -239,15 +253,7 @@ impl Net {
     async fn down(self) {
         let left = self.local.destroy(NO_GRACE).await;
         assert_eq!(left, [""; 0]);
-        assert_gone(&self.run, &self.dir).await;
-    }
-}
-
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition().await {
-        assert!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        assert_gone(&self.run, self.dir.path()).await;
     }
 }
 
@@ -264,6 +270,24 @@ async fn assert_gone(run: &str, dir: &Path) {
     .await;
 }
 
+/// Returns the code of the error that an operation has ended with.
+#[track_caller]
+fn code_of<T>(result: Result<T, InfraError>) -> &'static str {
+    result.map(drop).unwrap_err().code().as_str()
+}
+
+fn program_on_path(binary: &str, hint: &str) -> Program {
+    Program::Chain {
+        binary: Some(binary.to_owned()),
+        download: None,
+        image: None,
+        program: binary.to_owned(),
+        hint: hint.to_owned(),
+        table: String::new(),
+        unset_env: Vec::new(),
+    }
+}
+
 fn send_signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid.try_into().unwrap()), signal).unwrap();
 }
@@ -271,24 +295,11 @@ fn send_signal(pid: u32, signal: Signal) {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn nodes_are_killed_stopped_paused_and_started() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 2,
-            ..NetConfig::default()
-        },
-    )
-    .await;
+    let mut net = Net::with_nodes(2).await;
     let ops = net.local.ops();
     assert_eq!(net.run_state(0).await, ExecutionState::Running);
     assert_eq!(
-        ops.nodes
-            .control("n-0", ProcessOp::Start)
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.nodes.control("n-0", ProcessOp::Start).await),
         "infra/node-running"
     );
 
@@ -311,12 +322,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
     assert_eq!(exited.await, ("n-0".to_owned(), Some(9), true, 1));
     ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
     assert_eq!(
-        ops.nodes
-            .control("n-0", ProcessOp::Pause)
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.nodes.control("n-0", ProcessOp::Pause).await),
         "infra/node-down"
     );
 
@@ -359,12 +365,7 @@ async fn nodes_are_killed_stopped_paused_and_started() {
         "{log}"
     );
     assert_eq!(
-        ops.nodes
-            .control("unknown", ProcessOp::Kill(None))
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.nodes.control("unknown", ProcessOp::Kill(None)).await),
         "infra/io"
     );
     net.down().await;
@@ -411,8 +412,7 @@ async fn deploy_two_components(net: &Net) -> NodeSpec {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_node_starts_in_its_first_volume() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let net = Net::with_nodes(0).await;
     deploy_two_components(&net).await;
     let pid = net.local.state("two").await.unwrap().components[0].pid.unwrap();
     let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
@@ -423,21 +423,14 @@ async fn a_node_starts_in_its_first_volume() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let net = Net::with_nodes(0).await;
     deploy_two_components(&net).await;
     let ops = net.local.ops();
-    let data = dir.path().join("run/homes/two/data");
+    let data = net.path("run/homes/two/data");
     std::fs::write(data.join("once"), "changed").unwrap();
     std::fs::write(data.join("blocks"), "many").unwrap();
     assert_eq!(
-        ops.volumes()
-            .unwrap()
-            .wipe("two", &[])
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.volumes().unwrap().wipe("two", &[]).await),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
@@ -455,11 +448,10 @@ async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let net = Net::with_nodes(0).await;
     deploy_two_components(&net).await;
     let ops = net.local.ops();
-    let path = dir.path().join("run/homes/two/data/blocks");
+    let path = net.path("run/homes/two/data/blocks");
     std::fs::write(&path, "one two three").unwrap();
     let digests = async || ops.volumes().unwrap().digests("two", "bl*").await.unwrap();
     let before = digests().await;
@@ -473,13 +465,7 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
         offsets: vec![4],
     }];
     assert_eq!(
-        ops.volumes()
-            .unwrap()
-            .corrupt("two", &damages)
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.volumes().unwrap().corrupt("two", &damages).await),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
@@ -495,16 +481,12 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
-    let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(0, vec!["--stubborn", "--escape"])]);
-    let net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 1,
-            args,
-            ..NetConfig::default()
-        },
-    )
+    let net = Net::up(NetConfig {
+        nodes: 1,
+        args,
+        ..NetConfig::default()
+    })
     .await;
     wait_until("the escaped child", async || {
         process_table::pids_of_run(&net.run).len() == 2
@@ -531,8 +513,7 @@ async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn every_process_under_a_launcher_gets_the_grace_period() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let net = Net::with_nodes(0).await;
     net.local.apply(&[shell_node(LAUNCHER)]).await.unwrap();
     let count = |text: &str| net.log(0).matches(text).count();
     wait_until("the children", async || count("listening") == 2).await;
@@ -550,14 +531,13 @@ async fn every_process_under_a_launcher_gets_the_grace_period() {
     };
     assert_eq!(net.local.destroy(graceful).await, [""; 0]);
     assert_eq!(count("closed"), 4, "teardown");
-    assert_gone(&net.run, &net.dir).await;
+    assert_gone(&net.run, net.dir.path()).await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_launcher_does_not_hide_the_exit_code_after_sigterm() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut net = Net::up(dir.path(), NetConfig::default()).await;
+    let mut net = Net::with_nodes(0).await;
     let script = LAUNCHER
         .replace("; exit", "; exit $CODE")
         .replace("setsid", "CODE=66 setsid");
@@ -597,8 +577,7 @@ async fn only_a_node_that_writes_or_computes_outlasts_the_idle_limit() {
         (":", true),
         ("echo still here; sleep 0.5", false),
     ] {
-        let dir = tempfile::tempdir().unwrap();
-        let net = Net::up(dir.path(), NetConfig::default()).await;
+        let net = Net::with_nodes(0).await;
         let flush = format!("SECONDS=0; while [ $SECONDS -lt 6 ]; do {work}; done; exit");
         let script = format!("exec bash -c 'trap \"$0\" TERM; echo listening; sleep 600 & wait' '{flush}'");
         let node = NodeSpec {
@@ -617,15 +596,7 @@ async fn only_a_node_that_writes_or_computes_outlasts_the_idle_limit() {
 /// Returns a node that runs a shell script.
 fn shell_node(script: &str) -> NodeSpec {
     let launcher = Component {
-        program: Program::Chain {
-            binary: Some("sh".to_owned()),
-            download: None,
-            image: None,
-            program: "sh".to_owned(),
-            hint: String::new(),
-            table: String::new(),
-            unset_env: Vec::new(),
-        },
+        program: program_on_path("sh", ""),
         ..component(vec!["-c".to_owned(), script.to_owned()])
     };
     NodeSpec {
@@ -640,8 +611,7 @@ fn shell_node(script: &str) -> NodeSpec {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let net = Net::with_nodes(0).await;
     let script = r#"env -i sh -c 'trap "" TERM; echo "child $$"; exec sleep 600' & wait"#;
     net.local.apply(&[shell_node(script)]).await.unwrap();
     let child = || -> Option<u32> { net.log(0).split_once("child ")?.1.trim().parse().ok() };
@@ -665,16 +635,12 @@ async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_killed_supervisor_leaves_nothing() {
-    let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(1, vec!["--stubborn", "--escape"])]);
-    let mut net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 3,
-            args,
-            ..NetConfig::default()
-        },
-    )
+    let mut net = Net::up(NetConfig {
+        nodes: 3,
+        args,
+        ..NetConfig::default()
+    })
     .await;
     wait_until("the escaped child", async || {
         process_table::pids_of_run(&net.run).len() == 4
@@ -684,20 +650,12 @@ async fn a_killed_supervisor_leaves_nothing() {
     send_signal(net.entry().supervisor.pid, Signal::SIGKILL);
     let observed = net.wait_for_error("infra/supervisor-exited").await;
     assert!(observed.contains("SIGKILL"), "{observed}");
-    assert_gone(&net.run, dir.path()).await;
+    assert_gone(&net.run, net.dir.path()).await;
     assert_eq!(
-        net.local
-            .control("n-0", ProcessOp::Kill(None))
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(net.local.control("n-0", ProcessOp::Kill(None)).await),
         "infra/supervisor-exited"
     );
-    assert_eq!(
-        net.local.renew_leases().await.unwrap_err().code().as_str(),
-        "infra/supervisor-exited"
-    );
+    assert_eq!(code_of(net.local.renew_leases().await), "infra/supervisor-exited");
     assert_eq!(net.run_state(0).await, ExecutionState::Gone);
     net.down().await;
 }
@@ -705,15 +663,11 @@ async fn a_killed_supervisor_leaves_nothing() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_cut_blocks_open_and_new_connections_until_reverted() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 3,
-            links: vec![(0, 1), (1, 2)],
-            ..NetConfig::default()
-        },
-    )
+    let net = Net::up(NetConfig {
+        nodes: 3,
+        links: vec![(0, 1), (1, 2)],
+        ..NetConfig::default()
+    })
     .await;
     wait_until("the nodes have exchanged bytes", async || {
         let observed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
@@ -765,25 +719,18 @@ async fn a_cut_blocks_open_and_new_connections_until_reverted() {
         jitter: Ms(0),
         drops: false,
     };
-    assert_eq!(
-        net.set_links(&[unknown], &[]).await.unwrap_err().code().as_str(),
-        "infra/io"
-    );
+    assert_eq!(code_of(net.set_links(&[unknown], &[]).await), "infra/io");
     net.down().await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn the_probe_measures_a_delay() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 2,
-            links: vec![(0, 1)],
-            ..NetConfig::default()
-        },
-    )
+    let net = Net::up(NetConfig {
+        nodes: 2,
+        links: vec![(0, 1)],
+        ..NetConfig::default()
+    })
     .await;
     net.wait_for_link(0).await;
     let slow = LinkShape {
@@ -806,14 +753,13 @@ async fn the_probe_measures_a_delay() {
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
 async fn faults_revert_when_the_lease_expires() {
-    let dir = tempfile::tempdir().unwrap();
     let config = NetConfig {
         nodes: 3,
         links: vec![(0, 1)],
         lease: Some(Ms::secs(4)),
         ..NetConfig::default()
     };
-    let mut net = Net::up(dir.path(), config).await;
+    let mut net = Net::up(config).await;
     net.wait_for_link(0).await;
     net.local.control("n-1", ProcessOp::Kill(None)).await.unwrap();
     net.local.control("n-1", ProcessOp::Start).await.unwrap();

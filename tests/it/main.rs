@@ -47,4 +47,5 @@ mod support;
 mod terminal;
 mod tidy;
 mod trials;
+mod wait;
 mod workload;

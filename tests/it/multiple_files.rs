@@ -2,12 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
 
 use crate::support;
-
-/// Timeout for waiting on a run.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::wait::block_until;
 
 /// Writes a scenario with one validator that waits for `wait` and then expects `height`.
 fn write_scenario(dir: &Path, name: &str, wait: &str, height: u64) -> PathBuf {
@@ -93,15 +90,13 @@ fn the_jobs_flag_runs_scenarios_concurrently() {
         let records = std::fs::read_to_string(dir.path().join("runs").join(name).join("records.jsonl"));
         records.is_ok_and(|text| text.contains("\"ready\""))
     };
-    let start = Instant::now();
-    while !names.iter().all(|name| ready(name)) {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting for both runs to be ready");
+    block_until("both runs are ready", || {
         assert!(
             child.try_wait().unwrap().is_none(),
             "trialnet exited before both runs were ready"
         );
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        names.iter().all(|name| ready(name))
+    });
     assert_eq!(
         verdicts(dir.path(), &names),
         [None, None],

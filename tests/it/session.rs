@@ -3,15 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::support;
-
-const TIMEOUT: Duration = Duration::from_secs(90);
+use crate::wait::{block_until, none_of};
 
 fn scenario(name: &str) -> String {
     format!(
@@ -82,14 +80,10 @@ impl Sandbox {
     /// Polls the status until `condition` holds, and returns that status.
     #[track_caller]
     fn wait_for_status(&self, name: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+        block_until("the session has the expected status", || {
             let status = self.status(name);
-            if condition(&status) {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "timed out; last status: {status:#}");
-        }
+            if condition(&status) { Ok(status) } else { Err(status) }
+        })
     }
 
     /// Describes the processes, node home directories and registry entries that remain.
@@ -118,15 +112,7 @@ impl Sandbox {
 
     #[track_caller]
     fn wait_for_cleanup(&self) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let left = self.leftovers();
-            if left.is_empty() {
-                return;
-            }
-            assert!(Instant::now() < deadline, "not cleaned up: {}", left.join("\n"));
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        block_until("nothing is left", || none_of(&self.leftovers()));
     }
 }
 
@@ -473,11 +459,7 @@ fn no_process_outlives_a_killed_local_supervisor() {
     .unwrap();
     sandbox.wait_for_status("faulted", |status| status["state"] == "held");
     assert_eq!(sandbox.trialnet(&["down"]).0, Some(96));
-    let deadline = Instant::now() + TIMEOUT;
-    while !processes(sandbox.path()).is_empty() {
-        assert!(Instant::now() < deadline, "{:?}", processes(sandbox.path()));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    block_until("no process is left", || none_of(&processes(sandbox.path())));
     let (code, text) = sandbox.trialnet(&["status", "faulted"]);
     assert_eq!(code, Some(2), "{text}");
     sandbox.run_ok(&["gc"]);
@@ -569,11 +551,9 @@ fn a_network_outlasts_its_sessions_at_a_fixed_address() {
     for signal in [Signal::SIGKILL, Signal::SIGTERM] {
         let pid = sandbox.status("dev")["pid"].as_i64().unwrap();
         kill(Pid::from_raw(pid as i32), signal).unwrap();
-        let deadline = Instant::now() + TIMEOUT;
-        while !processes(sandbox.path()).is_empty() {
-            assert!(Instant::now() < deadline, "the session outlives {signal}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        block_until(&format!("no process is left after {signal}"), || {
+            none_of(&processes(sandbox.path()))
+        });
         assert!(sandbox.run_ok(&up).contains("continuing the network"));
         assert!(current_height() >= height, "after {signal}");
         height = wait_for_block_above(height);

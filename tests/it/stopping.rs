@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use fs_err as fs;
 use nix::sys::signal::{Signal, kill};
@@ -10,6 +9,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::support::{self, with_hang_guards};
+use crate::wait::block_until;
 
 const DEVNODE: &str = "[network]\nchain = 'devnode'\nvalidators = 1\n";
 const RESTART: &str = "[[steps]]\nexpect.height = { at_least = 10, within = \"1m\" }\n\
@@ -99,15 +99,6 @@ impl Project {
 
     fn has_flushed(&self) -> bool {
         self.path("data/homes/validator-0/home/blocks.json").exists()
-    }
-}
-
-#[track_caller]
-fn wait_until(condition: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < Duration::from_secs(120), "the condition never held");
-        std::thread::sleep(Duration::from_millis(100));
     }
 }
 
@@ -224,10 +215,10 @@ fn a_killed_run_that_always_keeps_its_data_lets_its_nodes_flush() {
     project.write_flushing_node(2, None, "[[steps]]\nrun = 'touch ready'\n[[steps]]\nwait = '5m'\n");
     let mut command = project.command("run node.toml --keep always --dir run");
     let mut run = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    wait_until(|| project.path("ready").exists());
+    block_until("the node is ready", || project.path("ready").exists());
     run.kill().unwrap();
     run.wait().unwrap();
-    wait_until(|| !project.expect("ps", 0).contains("node"));
+    block_until("the node is gone", || !project.expect("ps", 0).contains("node"));
     assert!(project.path("run/homes/validator-0/home/blocks.json").exists());
 }
 

@@ -37,6 +37,7 @@ use trialnet_model::record::NodeEvent;
 use trialnet_model::record::process::ExecutionState;
 
 use crate::support::{self, exe, isolate};
+use crate::wait::wait_until;
 
 /// Hang guard, far longer than any operation here takes.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -127,7 +128,7 @@ impl Supervisor {
 
     /// Opens a control connection and completes the handshake.
     async fn connect(&self, after: u64) -> Client {
-        let stream = wait_for("the control port accepts connections", async || {
+        let stream = wait_until("the control port accepts connections", async || {
             TcpStream::connect(("127.0.0.1", self.spec.control)).await.ok()
         })
         .await;
@@ -151,7 +152,7 @@ impl Supervisor {
     }
 
     async fn wait_for_exit(&mut self) -> ExitStatus {
-        wait_for("the supervisor exits", async || self.child.try_wait().unwrap()).await
+        wait_until("the supervisor exits", async || self.child.try_wait().unwrap()).await
     }
 
     fn signal(&self, signal: Signal) {
@@ -324,21 +325,6 @@ struct Exit {
     status: (Option<i32>, Option<i32>),
     requested: bool,
     tail: Vec<String>,
-}
-
-async fn wait_for<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(value) = poll().await {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    wait_for(what, async || condition().await.then_some(())).await;
 }
 
 #[tokio::test]
@@ -730,7 +716,7 @@ async fn the_prober_observes_cuts_and_delays() {
         client.probe_link(&link, Ms(200)).await.first_byte.is_some()
     })
     .await;
-    let open = wait_for("an open connection of the node", async || {
+    let open = wait_until("an open connection of the node", async || {
         let open = client
             .probe_link(&link, Ms(200))
             .await

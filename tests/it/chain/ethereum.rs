@@ -57,30 +57,22 @@ fn sealers(version: &str, slot: u8) -> Net {
 
 /// Waits until the transaction has at least `above` confirmations, and returns its height and result code.
 async fn wait_for_commit(rpc: &Rpc, hash: &str, above: u64) -> (u64, u64) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let receipt = rpc.tx(hash).await.unwrap();
-        if let Some(receipt) = &receipt
-            && receipt.confirmations >= above
-        {
-            return (receipt.height, receipt.code);
+    wait_until(&format!("{hash} is committed"), async || {
+        match rpc.tx(hash).await.unwrap() {
+            Some(receipt) if receipt.confirmations >= above => Ok((receipt.height, receipt.code)),
+            receipt => Err(format!("{receipt:?}")),
         }
-        assert!(Instant::now() < deadline, "{hash} is not committed: {receipt:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    })
+    .await
 }
 
 /// Waits until the node has exactly these peers. Two of three sealers produce blocks before all links are up.
 async fn wait_for_peers(rpc: &Rpc, expected: &[&str]) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    wait_until(&format!("the peers are {expected:?}"), async || {
         let actual = rpc.peers().await.unwrap().names;
-        if actual == expected {
-            return;
-        }
-        assert!(Instant::now() < deadline, "peers are {actual:?}, expected {expected:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        (actual == expected).ok_or_else(|| format!("{actual:?}"))
+    })
+    .await;
 }
 
 #[tokio::test]

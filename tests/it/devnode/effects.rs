@@ -3,12 +3,6 @@
 
 use super::*;
 
-fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
-    wait_until(description, || {
-        condition().ok_or_else(|| "condition is false".to_owned())
-    });
-}
-
 /// Starts two linked validators; the first has the given misbehaviors. The propose timeout is long enough that no round
 /// times out.
 fn start_pair(powers: [u64; 2], specs: &[&str]) -> Net {
@@ -21,7 +15,7 @@ fn start_pair(powers: [u64; 2], specs: &[&str]) -> Net {
 
 /// Returns whether the write-ahead log of `node` contains a `Vote` or `Proposal` (`kind`) from the given node.
 fn has_received(node: &Node, kind: &str, sender: &Node) -> bool {
-    let status = wait_until("its address", || sender.result("/status"));
+    let status = block_until("its address", || sender.result("/status"));
     let signer = if kind == "Vote" { "voter" } else { "proposer" };
     let wal = std::fs::read_to_string(node.home.join("data/wal.jsonl")).unwrap_or_default();
     let mut records = wal.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -29,13 +23,13 @@ fn has_received(node: &Node, kind: &str, sender: &Node) -> bool {
 }
 
 fn wait_for_peer(node: &Node) {
-    wait_for("a link", || {
+    block_until("a link", || {
         node.result("/net_info").is_ok_and(|info| info["n_peers"] == "1")
     });
 }
 
 fn clear_misbehavior(node: &Node) {
-    wait_until("misbehavior cleared", || node.result("/behave"));
+    block_until("misbehavior cleared", || node.result("/behave"));
 }
 
 #[test]
@@ -50,7 +44,7 @@ fn a_frozen_node_withholds_transactions_until_unfrozen() {
     let validator = &mut net.nodes[0];
     for link in ["an existing", "a new"] {
         wait_for_peer(validator);
-        validator.wait_for_height(wait_until("its height", || validator.height()) + 4);
+        validator.wait_for_height(block_until("its height", || validator.height()) + 4);
         assert!(
             validator.result(&tx).is_err(),
             "the transaction was gossiped over {link} link"
@@ -60,7 +54,7 @@ fn a_frozen_node_withholds_transactions_until_unfrozen() {
     }
     wait_for_peer(validator);
     clear_misbehavior(&net.nodes[1]);
-    wait_until("the transaction", || net.nodes[0].result(&tx));
+    block_until("the transaction", || net.nodes[0].result(&tx));
 }
 
 #[test]
@@ -68,12 +62,12 @@ fn a_frozen_node_withholds_transactions_until_unfrozen() {
 fn a_frozen_node_withholds_votes_until_unfrozen() {
     let mut net = Net::new(&[10, 10], &mesh(2));
     net.nodes[0].start();
-    wait_for("its vote", || has_received(&net.nodes[0], "Vote", &net.nodes[0]));
+    block_until("its vote", || has_received(&net.nodes[0], "Vote", &net.nodes[0]));
     misbehave(&net.nodes[0], "freeze");
     net.nodes[1].start();
     let [frozen, other] = &net.nodes[..] else { panic!() };
     wait_for_peer(frozen);
-    wait_for("the other's vote", || has_received(other, "Vote", other));
+    block_until("the other's vote", || has_received(other, "Vote", other));
     assert!(!has_received(other, "Vote", frozen));
     clear_misbehavior(frozen);
     net.wait_for_height(2);
@@ -92,11 +86,11 @@ fn withheld_and_delayed_messages_are_not_received() {
         // The first validator has a quorum on its own.
         let net = start_pair([10, 1], &[spec]);
         let [liar, victim] = &net.nodes[..] else { panic!() };
-        wait_for(spec, || has_received(victim, sent, liar));
+        block_until(spec, || has_received(victim, sent, liar));
         net.wait_for_blocks(4);
         assert!(!has_received(victim, withheld, liar), "{spec}");
         clear_misbehavior(liar);
-        wait_for(spec, || has_received(victim, withheld, liar));
+        block_until(spec, || has_received(victim, withheld, liar));
     }
 }
 
@@ -110,10 +104,10 @@ fn delays_and_a_slow_disk_slow_down_blocks() {
         net.wait_for_height(1);
         let (slow, started) = (&net.nodes[0], Instant::now());
         let path = format!("/misbehave?spec={}", encode(&format!("\"{spec}\"")));
-        wait_until(spec, || slow.result(&path));
+        block_until(spec, || slow.result(&path));
         let committed = || slow.log().matches("committed height=").count();
         let before = committed();
-        wait_for(spec, || committed() > before + blocks);
+        block_until(spec, || committed() > before + blocks);
         assert!(
             started.elapsed() >= Duration::from_secs(2),
             "{spec}: {:?}",
@@ -148,7 +142,7 @@ fn clock_skew_appears_in_block_timestamps() {
         let mut net = Net::new(&[10], &Vec::new());
         net.nodes[0].start_with(&[spec]);
         net.wait_for_height(1);
-        let chain = wait_until("its block", || {
+        let chain = block_until("its block", || {
             net.nodes[0].result("/blockchain?minHeight=1&maxHeight=1")
         });
         let text = chain["block_metas"][0]["header"]["time"].as_str().unwrap();

@@ -23,6 +23,7 @@ use trialnet_model::{Ms, env};
 
 use super::opt_in::{self, cluster, tool};
 use crate::support::{self, exe, is_full_suite};
+use crate::wait::wait_within;
 
 /// A generous timeout for a busy host; the waits normally take a few seconds.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -103,16 +104,9 @@ impl Drop for RunNamespace {
     }
 }
 
-/// Polls until the condition holds. Panics after [`LIMIT`].
-pub(super) async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(
-            started.elapsed() < TIMEOUT,
-            "timed out after {TIMEOUT:?} waiting until: {what}"
-        );
-        tokio::time::sleep(super::harness::POLL_INTERVAL).await;
-    }
+/// Polls until the condition holds. Panics after the [`TIMEOUT`] of a cluster.
+pub(super) async fn wait_until(what: &str, condition: impl AsyncFnMut() -> bool) {
+    wait_within(TIMEOUT, what, condition).await;
 }
 
 /// Waits until a quota rejects a dry run of creating `object`. A quota's status does not show that it is enforced,

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
@@ -12,6 +12,7 @@ use super::harness::{CLEANUP_TIMEOUT, four_devnodes};
 use super::opt_in::{self, tool};
 use crate::killed::{find_processes, kill_both, send_signal};
 use crate::support::{self, require_binary};
+use crate::wait::{block_within, none_of};
 
 /// The timeout for creating a cluster and starting a network in it.
 const TIMEOUT: Duration = Duration::from_secs(400);
@@ -52,15 +53,15 @@ impl Run {
 
     /// Polls until `look` returns a value. Panics if the run exits first.
     fn wait_until<T>(&mut self, what: &str, mut poll: impl FnMut(&Self) -> Option<T>) -> T {
-        let started = Instant::now();
-        loop {
-            if let Some(value) = poll(self) {
-                return value;
-            }
-            assert_eq!(self.child.try_wait().unwrap(), None, "{what}: {}", self.read("said"));
-            assert!(started.elapsed() < TIMEOUT, "{what}: {}", self.read("said"));
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        block_within(TIMEOUT, what, || {
+            let value = poll(self);
+            assert!(
+                value.is_some() || self.child.try_wait().unwrap().is_none(),
+                "{what}: {}",
+                self.read("said")
+            );
+            value.ok_or_else(|| self.read("said"))
+        })
     }
 
     /// Returns the run's registry entry.
@@ -80,8 +81,7 @@ impl Run {
 
     /// Waits until the run's processes, registry entry and kubeconfig are gone.
     fn wait_for_cleanup(&self) {
-        let started = Instant::now();
-        loop {
+        block_within(CLEANUP_TIMEOUT, "nothing is left", || {
             let mut left = find_processes(self.dir.path());
             let files = fs::read_dir(self.path("state")).into_iter().flatten().flatten();
             left.extend(
@@ -90,12 +90,8 @@ impl Run {
                     .filter(|path| path.contains("kubeconfig")),
             );
             left.extend(self.entry().map(|entry| format!("entry {entry}")));
-            if left.is_empty() {
-                return;
-            }
-            assert!(started.elapsed() < CLEANUP_TIMEOUT, "leftovers: {left:#?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+            none_of(&left)
+        });
     }
 }
 

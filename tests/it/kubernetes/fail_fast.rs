@@ -16,6 +16,7 @@ use trialnet_testutil::Relay;
 use super::harness::{RUN_TIMEOUT, Run, four_devnodes};
 use super::opt_in::{self, cluster, test_cluster, tool};
 use crate::support::{is_full_suite, require_binary};
+use crate::wait::wait_within;
 
 /// Returns the time allowed between a failure and its finding. Even on a busy host it is below the start timeout.
 fn detection_timeout() -> Duration {
@@ -298,14 +299,10 @@ impl Drop for CrashLoop {
 async fn an_attached_pod_in_a_crash_loop_fails_fast() {
     let api = cluster().await;
     let looping = CrashLoop::create(&api).await;
-    let started = Instant::now();
-    while !looping.is_backing_off().await {
-        assert!(
-            started.elapsed() < RUN_TIMEOUT,
-            "the pod did not enter CrashLoopBackOff"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    wait_within(RUN_TIMEOUT, "the pod is in CrashLoopBackOff", async || {
+        looping.is_backing_off().await
+    })
+    .await;
     let attach = format!(
         "chain = \"cometbft\"\nversion = \"0.38.17\"\nattach = {{ namespace = \"{}\", selector = \"app=looping\" }}",
         looping.namespace

@@ -20,6 +20,7 @@ use trialnet_model::verdict::Verdict;
 use super::opt_in::{tool, trialnet};
 use crate::killed::find_processes;
 use crate::support::{self, assert_verdict, is_full_suite};
+use crate::wait::{none_of, wait_within};
 
 /// Timeout for a run on a busy host.
 pub(super) const RUN_TIMEOUT: Duration = Duration::from_secs(400);
@@ -167,24 +168,18 @@ impl Run {
 
     /// Waits until the process exits and returns its exit code.
     pub(super) async fn wait_for_exit(&mut self, timeout: Duration) -> Option<i32> {
-        let start = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(
-                start.elapsed() < timeout,
-                "still running after {timeout:?}:\n{}",
-                self.output()
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let status = wait_within(timeout, "the run exits", async || {
+            self.child.try_wait().unwrap().ok_or_else(|| self.output())
+        });
+        status.await.code()
     }
 
     /// Waits until the records contain `what`. Panics if the run exits or times out first.
     pub(super) async fn wait_for_record(&mut self, fragment: &str) {
-        let start = Instant::now();
-        while !self.records().contains(fragment) {
+        wait_within(RUN_TIMEOUT, &format!("the run records {fragment}"), async || {
+            if self.records().contains(fragment) {
+                return Ok(());
+            }
             let exit_status = self.child.try_wait().unwrap();
             if exit_status.is_some() && self.run_dir().join("verdict.json").exists() {
                 assert_verdict(&self.verdict(), Verdict::Passed, self.output());
@@ -194,13 +189,9 @@ impl Run {
                 "the run exited before recording {fragment}:\n{}",
                 self.output()
             );
-            assert!(
-                start.elapsed() < RUN_TIMEOUT,
-                "timed out waiting for the record {fragment}:\n{}",
-                self.output()
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            Err(self.output())
+        })
+        .await;
     }
 
     /// Describes the run's remaining processes, namespaces, volumes and registry entry. Skips the checks that need many
@@ -233,23 +224,19 @@ impl Run {
     /// Asserts that the run's namespace, claims, volumes, cluster-scoped objects, containers, processes and registry
     /// entry are removed within [`leftover_timeout`].
     pub(super) async fn assert_cleaned_up(&self) {
-        let (start, timeout) = (Instant::now(), leftover_timeout());
-        loop {
-            let mut leftovers = self.leftovers().await;
-            if leftovers.is_empty() {
-                leftovers = self.running_containers().await;
-            }
-            if leftovers.is_empty() {
-                break;
-            }
-            assert!(
-                start.elapsed() < timeout,
-                "leftovers after {timeout:?} from {}:\n{}",
-                self.name,
-                leftovers.join("\n")
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let start = Instant::now();
+        wait_within(
+            leftover_timeout(),
+            &format!("nothing is left of {}", self.name),
+            async || {
+                let mut leftovers = self.leftovers().await;
+                if leftovers.is_empty() {
+                    leftovers = self.running_containers().await;
+                }
+                none_of(&leftovers)
+            },
+        )
+        .await;
         println!("{} was cleaned up after {:?}", self.name, start.elapsed());
         let objects = list_cluster_scoped(&self.api, |object| object.name_any().contains(&self.name)).await;
         assert_eq!(objects, [""; 0]);

@@ -17,6 +17,7 @@ use trialnet_model::{Kubernetes, Provider};
 
 use super::opt_in::{cluster, test_cluster, tool, trialnet};
 use crate::support::{self, require_binary};
+use crate::wait::wait_within;
 
 /// A generous timeout for a busy host; the waits normally take a few seconds.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -65,13 +66,13 @@ impl TestNamespace {
         }))
         .unwrap();
         // The default service account is created shortly after the namespace.
-        let created = retry("the pod is accepted", || async {
+        let created = wait_within(TIMEOUT, "the pod is accepted", || async {
             pods.create(&PostParams::default(), &pod)
                 .await
                 .map_err(|error| error.to_string())
         });
         created.await;
-        let code = retry("the pod has terminated", || async {
+        let code = wait_within(TIMEOUT, "the pod has terminated", || async {
             let pod = pods.get(name).await.map_err(|error| error.to_string())?;
             let status = pod
                 .status
@@ -95,23 +96,6 @@ impl Drop for TestNamespace {
             });
         });
     }
-}
-
-/// Retries until `attempt` succeeds. Panics with the last error after [`TIMEOUT`].
-async fn retry<T, F: Future<Output = Result<T, String>>>(what: &str, attempt: impl Fn() -> F) -> T {
-    let mut last = String::new();
-    let polling = async {
-        let mut ticks = tokio::time::interval(Duration::from_millis(100));
-        loop {
-            ticks.tick().await;
-            match attempt().await {
-                Ok(result) => return result,
-                Err(error) => last = error,
-            }
-        }
-    };
-    let result = tokio::time::timeout(TIMEOUT, polling).await;
-    result.unwrap_or_else(|_| panic!("waited {TIMEOUT:?} until {what}; last: {last}"))
 }
 
 fn to_strings(args: &[&str]) -> Vec<String> {

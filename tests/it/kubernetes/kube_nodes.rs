@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
@@ -21,6 +21,7 @@ use super::opt_in::{cluster, tool};
 use crate::killed::{kill_both, send_signal};
 use crate::regions;
 use crate::support::{require_binary, with_hang_guards};
+use crate::wait::{none_of, wait_within};
 
 /// Required number of schedulable cluster nodes: one for each of two drained nodes, and one for the rest.
 const REQUIRED_WORKERS: usize = 3;
@@ -72,8 +73,7 @@ async fn is_schedulable(api: &Api, kube_node: &str) -> bool {
 
 /// Waits until no cluster node is cordoned or carries a fault label of a run.
 async fn wait_for_kube_nodes_restored(api: &Api) {
-    let start = Instant::now();
-    loop {
+    wait_within(CLEANUP_TIMEOUT, "no cluster node is cordoned", async || {
         let held = |node: &Node| {
             let cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
             cordoned
@@ -87,12 +87,9 @@ async fn wait_for_kube_nodes_restored(api: &Api) {
             .filter(|node| held(node))
             .map(Node::name_any)
             .collect();
-        if held.is_empty() {
-            return;
-        }
-        assert!(start.elapsed() < CLEANUP_TIMEOUT, "still cordoned: {held:?}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        none_of(&held)
+    })
+    .await;
 }
 
 /// Returns a shipped scenario with a longer start timeout unless it has `[timeouts]`.

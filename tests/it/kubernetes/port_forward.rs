@@ -27,6 +27,7 @@ use trialnet_kubernetes::{api, logs, port_forward};
 use trialnet_model::record::RpcFailure;
 
 use super::opt_in::{client_config, cluster, tool};
+use crate::wait::wait_until;
 
 /// Timeout for waits, long enough for a host that is busy with other tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -51,7 +52,7 @@ async fn with_namespace<F: Future<Output = ()>>(purpose: &str, labels: Value, te
     let manifest = serde_json::from_value(json!({ "metadata": { "name": name, "labels": labels } })).unwrap();
     namespaces.create(&PostParams::default(), &manifest).await.unwrap();
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), &name);
-    eventually("the service account", || async {
+    wait_until("the service account", || async {
         accounts.get("default").await.map_err(|error| error.to_string())
     })
     .await;
@@ -299,23 +300,6 @@ async fn pump(
     drop(to.shutdown().await);
 }
 
-/// Polls until `attempt` succeeds. Panics with the last error after [`WAIT_TIMEOUT`].
-async fn eventually<T, F: Future<Output = Result<T, String>>>(what: &str, attempt: impl Fn() -> F) -> T {
-    let mut last = String::new();
-    let polling = async {
-        let mut ticks = tokio::time::interval(Duration::from_millis(50));
-        loop {
-            ticks.tick().await;
-            match attempt().await {
-                Ok(response) => return response,
-                Err(error) => last = error,
-            }
-        }
-    };
-    let response = timeout(WAIT_TIMEOUT, polling).await;
-    response.unwrap_or_else(|_| panic!("waited {WAIT_TIMEOUT:?} for {what}; last: {last}"))
-}
-
 /// Sends text to an echo server over a new connection and reads it back.
 async fn echo(address: SocketAddr, text: &str) -> Result<String, String> {
     let exchange = async {
@@ -355,7 +339,7 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
         assert_eq!(cause, RpcFailure::Refused, "{reason}");
         assert!(reason.contains("pod echo does not exist"), "{reason}");
         namespace.create_pod("echo", &echo_server(), json!({})).await;
-        assert_eq!(eventually("a response", || echo(at.address, "hello")).await, "hello");
+        assert_eq!(wait_until("a response", || echo(at.address, "hello")).await, "hello");
         assert_eq!(forward_status.last_failure(), None);
 
         // A closed port of the same pod.
@@ -407,7 +391,7 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
         assert_eq!(forward_status.last_failure().unwrap().0, RpcFailure::Refused);
         namespace.create_pod("echo", &echo_server(), json!({})).await;
         assert_eq!(
-            eventually("a response from the new pod", || echo(at.address, "again")).await,
+            wait_until("a response from the new pod", || echo(at.address, "again")).await,
             "again"
         );
         assert_ne!(pods.get("echo").unwrap().uid, uid);
@@ -416,13 +400,13 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
         drop((closed.0, other.0));
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         let before = tasks();
-        let many = (0..20).map(|_| eventually("a response", || echo(at.address, "many")));
+        let many = (0..20).map(|_| wait_until("a response", || echo(at.address, "many")));
         futures::future::join_all(many).await;
         let mut open = TcpStream::connect(at.address).await.unwrap();
         open.write_all(b"x").await.unwrap();
         open.read_exact(&mut [0]).await.unwrap();
         drop(forward);
-        eventually("the port-forward's tasks to exit", || async {
+        wait_until("the port-forward's tasks to exit", || async {
             if tasks() < before {
                 Ok(())
             } else {
@@ -432,7 +416,7 @@ async fn a_port_forward_reaches_the_current_pod_with_its_name() {
         .await;
         let read = timeout(WAIT_TIMEOUT, open.read(&mut [0; 8])).await.unwrap();
         assert_matches!(read, Ok(0) | Err(_));
-        eventually("the listener to close", || async {
+        wait_until("the listener to close", || async {
             TcpStream::connect(at.address)
                 .await
                 .map_or(Ok(()), |_| Err("still listening".to_owned()))
@@ -499,7 +483,7 @@ async fn a_broken_port_forward_is_not_blamed_on_the_node() {
         let forward = port_forward::open(client, &namespace.name, "echo", 7000).unwrap();
         let at = forward.endpoint();
         let forward_status = at.port_forward.clone().unwrap();
-        eventually("a response", || echo(at.address, "hello")).await;
+        wait_until("a response", || echo(at.address, "hello")).await;
         let mut open = TcpStream::connect(at.address).await.unwrap();
         open.write_all(b"x").await.unwrap();
         open.read_exact(&mut [0]).await.unwrap();
@@ -523,12 +507,12 @@ async fn a_broken_port_forward_is_not_blamed_on_the_node() {
         );
 
         relay.set(Mode::Open);
-        eventually("a response", || echo(at.address, "hello")).await;
+        wait_until("a response", || echo(at.address, "hello")).await;
         assert_eq!(forward_status.last_failure(), None);
 
         relay.set(Mode::Stalled);
         // At first, a stalled relay is indistinguishable from a busy cluster.
-        eventually("a port-forward failure", || async {
+        wait_until("a port-forward failure", || async {
             assert!(echo(at.address, "x").await.is_err());
             match forward_status.last_failure() {
                 Some((RpcFailure::PortForward, _)) => Ok(()),
@@ -537,7 +521,7 @@ async fn a_broken_port_forward_is_not_blamed_on_the_node() {
         })
         .await;
         relay.set(Mode::Open);
-        eventually("a response", || echo(at.address, "hello")).await;
+        wait_until("a response", || echo(at.address, "hello")).await;
         assert_eq!(forward_status.last_failure(), None);
     })
     .await;
@@ -560,7 +544,7 @@ async fn a_direct_connection_reports_why_it_failed() {
         assert_eq!(cause, RpcFailure::Refused, "{reason}");
         assert!(reason.contains("Pending"), "{reason}");
         namespace.create_pod("echo", &echo_server(), json!({})).await;
-        eventually("an echo", || async {
+        wait_until("an echo", || async {
             let mut stream = to("echo", 7000).await.map_err(|(_, reason)| reason)?;
             stream.write_all(b"hi").await.map_err(|error| error.to_string())?;
             let mut response = [0; 2];
@@ -569,7 +553,7 @@ async fn a_direct_connection_reports_why_it_failed() {
                 .await
                 .map_err(|error| error.to_string())?;
             assert_eq!(&response, b"hi");
-            Ok(())
+            Ok::<_, String>(())
         })
         .await;
         let mut closed = to("echo", 7009).await.ok().unwrap();

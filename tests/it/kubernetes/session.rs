@@ -1,7 +1,6 @@
 //! Sessions on a cluster. Each command is a separate process.
 
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::signal::Signal;
@@ -11,6 +10,7 @@ use super::containers::supervisor_in;
 use super::harness::CLEANUP_TIMEOUT;
 use super::opt_in::{test_cluster, tool, trialnet};
 use crate::support::with_hang_guards;
+use crate::wait::block_within;
 
 const SCENARIO: &str = "format = 2\nname = \"NAME\"\n[network]\nchain = \"devnode\"\n[network.groups.validator]\nrole \
                         = \"validator\"\ncount = 4\n[[steps]]\nexpect.height = { at_least = 2, within = \"2m\" }\n";
@@ -106,18 +106,6 @@ fn height(namespace: &str, pod: &str) -> Option<u64> {
     height.as_str()?.parse().ok()
 }
 
-/// Polls until `look` returns a value.
-fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(started.elapsed() < CLEANUP_TIMEOUT, "{what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
-}
-
 #[test]
 #[ignore = "needs a cluster"]
 fn a_partition_survives_a_container_restart_in_a_held_network() {
@@ -132,17 +120,17 @@ fn a_partition_survives_a_container_restart_in_a_held_network() {
     };
     assert_eq!(restarts(), "0 true");
     kill_container(&namespace, "validator-0-0");
-    wait_until("the kubelet restarts the container", || {
+    block_within(CLEANUP_TIMEOUT, "the kubelet restarts the container", || {
         (restarts() == "1 true").then_some(())
     });
-    let isolated = wait_until("the isolated node reports its height", || {
+    let isolated = block_within(CLEANUP_TIMEOUT, "the isolated node reports its height", || {
         height(&namespace, "validator-0-0")
     });
     // The other nodes have a quorum and make progress. Without the partition, the node would catch up quickly.
-    let others = wait_until("another node reports its height", || {
+    let others = block_within(CLEANUP_TIMEOUT, "another node reports its height", || {
         height(&namespace, "validator-1-0")
     });
-    wait_until("the other nodes make progress", || {
+    block_within(CLEANUP_TIMEOUT, "the other nodes make progress", || {
         height(&namespace, "validator-1-0").filter(|now| *now >= others + 5)
     });
     assert_eq!(
@@ -206,12 +194,16 @@ fn the_namespace_of_a_killed_session_is_removed() {
     session.run_ok(&["inject", "pause = { nodes = [\"validator-0\"] }"]);
     let pid = session.status()["pid"].as_i64().unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid.try_into().unwrap()), Signal::SIGKILL).unwrap();
-    wait_until("the reaper removes the namespace and the socket", || {
-        let files = std::fs::read_dir(session.dir.path().join("state/runs"))
-            .unwrap()
-            .count();
-        (files == 0 && !namespaces().contains(&session.name)).then_some(())
-    });
+    block_within(
+        CLEANUP_TIMEOUT,
+        "the reaper removes the namespace and the socket",
+        || {
+            let files = std::fs::read_dir(session.dir.path().join("state/runs"))
+                .unwrap()
+                .count();
+            (files == 0 && !namespaces().contains(&session.name)).then_some(())
+        },
+    );
 }
 
 #[test]

@@ -14,6 +14,7 @@ use trialnet_model::env;
 use super::harness::{RUN_TIMEOUT, four_devnodes};
 use super::opt_in::{tool, trialnet};
 use crate::support::{instrumented_exe, isolate, repetitions, require_binary, rng};
+use crate::wait::block_within;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/shared-cluster");
 /// The kinds of the objects that a run creates, apart from its namespace and its volumes.
@@ -42,14 +43,11 @@ fn long_scenario(name: &str) -> String {
 /// Polls until `describe_pending` returns an empty text.
 fn wait_until_empty(timeout: Duration, describe_pending: impl Fn() -> String) -> Duration {
     let start = Instant::now();
-    loop {
+    block_within(timeout, "nothing is pending", || {
         let pending = describe_pending();
-        assert!(start.elapsed() < timeout, "after {timeout:?}: {pending}");
-        if pending.is_empty() {
-            return start.elapsed();
-        }
-        sleep(Duration::from_secs(5));
-    }
+        pending.is_empty().ok_or(pending)
+    });
+    start.elapsed()
 }
 
 /// A kind cluster, and a working directory with its kubeconfig and the fixtures. Both are deleted on drop.
@@ -179,15 +177,10 @@ impl SharedCluster {
     /// Waits until the status of trialnet's container in a Job has this field, and returns its value.
     fn wait_for_status(&self, job: &str, field: &str) -> String {
         let path = format!("{{.items[*].status.containerStatuses[?(@.name=='trialnet')].{field}}}");
-        let start = Instant::now();
-        loop {
+        block_within(RUN_TIMEOUT, &format!("{job} has {field}"), || {
             let value = self.kubectl(&format!("-n chain-team get pod -l job-name={job} -o jsonpath={path}"));
-            if !value.is_empty() {
-                return value;
-            }
-            assert!(start.elapsed() < RUN_TIMEOUT, "{job} has no {field}");
-            sleep(Duration::from_millis(500));
-        }
+            (!value.is_empty()).then_some(value)
+        })
     }
 
     /// Sends SIGKILL to trialnet's container in a Job.

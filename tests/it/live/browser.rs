@@ -3,11 +3,13 @@
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, fs};
 
 use serde_json::{Value, json};
 use tungstenite::{Message, WebSocket};
+
+use crate::wait::block_until;
 
 /// Binary names of Chromium on PATH.
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
@@ -67,7 +69,7 @@ impl Browser {
             .unwrap();
         // Chromium writes its port and WebSocket path to this file.
         let file = home.path().join("DevToolsActivePort");
-        let (port, path) = wait_until("the browser listens", || {
+        let (port, path) = block_until("the browser listens", || {
             let text = fs::read_to_string(&file).ok()?;
             let (port, path) = text.trim().split_once('\n')?;
             Some((port.parse::<u16>().ok()?, path.to_owned()))
@@ -156,11 +158,10 @@ impl Browser {
     /// with the value of `diagnostic`.
     #[track_caller]
     pub(crate) fn wait_for(&mut self, expression: &str, diagnostic: &str) {
-        let deadline = Instant::now() + TIMEOUT;
-        while self.try_evaluate(expression)["result"]["result"]["value"] != true {
-            assert!(Instant::now() < deadline, "{expression}: {}", self.evaluate(diagnostic));
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        block_until(expression, || {
+            let holds = self.try_evaluate(expression)["result"]["result"]["value"] == true;
+            holds.ok_or_else(|| self.try_evaluate(diagnostic)["result"]["result"]["value"].take())
+        });
     }
 
     /// Clicks the center of the first element that matches `selector`.
@@ -248,18 +249,5 @@ impl Browser {
             }
         };
         self.events.iter().filter(wrong).map(Value::to_string).collect()
-    }
-}
-
-/// Polls until the closure returns a value. Panics on timeout.
-#[track_caller]
-pub(crate) fn wait_until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(value) = poll() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "{what}: timed out after {TIMEOUT:?}");
-        std::thread::sleep(Duration::from_millis(20));
     }
 }

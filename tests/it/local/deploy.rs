@@ -5,25 +5,9 @@ use super::*;
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_missing_binary_is_reported_before_any_node_starts() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 1,
-            ..NetConfig::default()
-        },
-    )
-    .await;
+    let net = Net::with_nodes(1).await;
     let mut missing = component(Vec::new());
-    missing.program = Program::Chain {
-        binary: Some("no-such-chain".to_owned()),
-        download: None,
-        image: None,
-        program: String::new(),
-        hint: "fetch it".to_owned(),
-        table: String::new(),
-        unset_env: Vec::new(),
-    };
+    missing.program = program_on_path("no-such-chain", "fetch it");
     let spec = |name: &str, component| NodeSpec {
         name: name.to_owned(),
         components: vec![component],
@@ -47,26 +31,10 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn jobs_run_to_completion_or_time_out() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 1,
-            ..NetConfig::default()
-        },
-    )
-    .await;
+    let net = Net::with_nodes(1).await;
     let job = |script: &str, limit| Job {
         name: "make keys".to_owned(),
-        program: Program::Chain {
-            binary: Some("sh".to_owned()),
-            download: None,
-            image: None,
-            program: String::new(),
-            hint: String::new(),
-            table: String::new(),
-            unset_env: Vec::new(),
-        },
+        program: program_on_path("sh", ""),
         commands: vec![vec!["sh".to_owned(), "-c".to_owned(), script.to_owned()]],
         files: Vec::new(),
         outputs: Vec::new(),
@@ -111,15 +79,7 @@ async fn jobs_run_to_completion_or_time_out() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn the_supervisor_tears_down_on_sigterm() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 2,
-            ..NetConfig::default()
-        },
-    )
-    .await;
+    let mut net = Net::with_nodes(2).await;
     let supervisor_pid = net.entry().supervisor.pid;
     // The local supervisor ignores the signals that a terminal sends to the whole process group.
     send_signal(supervisor_pid, Signal::SIGINT);
@@ -128,19 +88,18 @@ async fn the_supervisor_tears_down_on_sigterm() {
     assert_eq!(net.run_state(0).await, ExecutionState::Running);
     send_signal(supervisor_pid, Signal::SIGTERM);
     net.wait_for_error("infra/supervisor-exited").await;
-    assert_gone(&net.run, dir.path()).await;
+    assert_gone(&net.run, net.dir.path()).await;
 }
 
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn concurrent_runs_share_no_address() {
-    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let config = || NetConfig {
         nodes: 2,
         links: vec![(0, 1)],
         ..NetConfig::default()
     };
-    let (one, two) = tokio::join!(Net::up(one.path(), config()), Net::up(two.path(), config()));
+    let (one, two) = tokio::join!(Net::up(config()), Net::up(config()));
     let all = |net: &Net| {
         let own = (0..2).map(|index| net.local.endpoint(&name(index), "p2p").unwrap().address);
         own.chain(net.addresses.links.values().copied()).collect::<Vec<_>>()
@@ -163,20 +122,11 @@ async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
     let before = Local::new(options, tx);
     assert!(before.destroy(NO_GRACE).await.is_empty());
     assert_eq!(
-        before
-            .reserve(&[node_request(0)], &[])
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(before.reserve(&[node_request(0)], &[]).await),
         "infra/supervisor-setup"
     );
 
-    let config = NetConfig {
-        nodes: 2,
-        ..NetConfig::default()
-    };
-    let net = Net::up(dir.path(), config).await;
+    let net = Net::with_nodes(2).await;
     let address = net.local.endpoint("n-1", "p2p").unwrap().address;
     wait_until("the node accepts connections", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
@@ -191,7 +141,7 @@ async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
         })
         .await;
     assert!(left.is_empty(), "{left:?}");
-    assert!(dir.path().join("run/homes/n-0/data").exists());
+    assert!(net.path("run/homes/n-0/data").exists());
     assert!(process_table::pids_of_run(&net.run).is_empty());
     assert!(
         net.log(1).ends_with("ended politely\n"),
@@ -205,19 +155,18 @@ async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_dropped_backend_is_torn_down_by_its_supervisor() {
-    let dir = tempfile::tempdir().unwrap();
     let config = NetConfig {
         nodes: 2,
         args: BTreeMap::from([(0, vec!["--stubborn", "--escape"])]),
         ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), config).await;
+    let net = Net::up(config).await;
     wait_until("the escaped child", async || {
         process_table::pids_of_run(&net.run).len() == 3
     })
     .await;
     net.local.control("n-1", ProcessOp::Pause).await.unwrap();
-    let run = net.run.clone();
+    let (run, dir) = (net.run.clone(), net.dir.clone());
     drop(net);
     assert_gone(&run, dir.path()).await;
 }
@@ -225,7 +174,6 @@ async fn a_dropped_backend_is_torn_down_by_its_supervisor() {
 #[tokio::test]
 #[ignore = "starts node processes; slow"]
 async fn a_hundred_nodes_with_a_thousand_links_start_and_tear_down() {
-    let dir = tempfile::tempdir().unwrap();
     let links = (0..100)
         .flat_map(|from| (1..=10).map(move |step| (from, (from + step * 7) % 100)))
         .collect();
@@ -237,7 +185,7 @@ async fn a_hundred_nodes_with_a_thousand_links_start_and_tear_down() {
         args,
         ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), config).await;
+    let net = Net::up(config).await;
     println!("100 nodes and 1000 links up: {:?}", start.elapsed());
     wait_until("every link is up", async || {
         let observed = net.local.probe_links(&net.links, Ms::secs(5).into()).await.unwrap();

@@ -5,8 +5,7 @@ use super::*;
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn restarting_one_component_leaves_the_other_running() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let net = Net::with_nodes(0).await;
     deploy_two_components(&net).await;
     let ops = net.local.ops();
     let states = async || {
@@ -14,7 +13,7 @@ async fn restarting_one_component_leaves_the_other_running() {
         let state = |component: trialnet_model::record::process::ComponentState| (component.run, component.generation);
         components.into_iter().map(state).collect::<Vec<_>>()
     };
-    let socket = dir.path().join("run/homes/two/data/absent");
+    let socket = net.path("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();
     ops.nodes.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
     assert_eq!(
@@ -30,13 +29,7 @@ async fn restarting_one_component_leaves_the_other_running() {
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
     ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
     assert_eq!(
-        ops.volumes()
-            .unwrap()
-            .wipe("two", &[])
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.volumes().unwrap().wipe("two", &[]).await),
         "infra/node-running"
     );
     ops.nodes.control("two", ProcessOp::Start).await.unwrap();
@@ -49,21 +42,11 @@ async fn restarting_one_component_leaves_the_other_running() {
         "stale files of a killed component must be removed before it restarts"
     );
     assert_eq!(
-        ops.nodes
-            .control("two", ProcessOp::Start)
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.nodes.control("two", ProcessOp::Start).await),
         "infra/node-running"
     );
     assert_eq!(
-        ops.nodes
-            .control("two", ProcessOp::Kill(Some("none")))
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
+        code_of(ops.nodes.control("two", ProcessOp::Kill(Some("none"))).await),
         "infra/io"
     );
     ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
@@ -74,8 +57,7 @@ async fn restarting_one_component_leaves_the_other_running() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn replacing_one_component_leaves_the_other_running() {
-    let dir = tempfile::tempdir().unwrap();
-    let net = Net::up(dir.path(), NetConfig::default()).await;
+    let net = Net::with_nodes(0).await;
     let mut spec = deploy_two_components(&net).await;
     let states = async || {
         let components = net.local.state("two").await.unwrap().components;
@@ -84,7 +66,7 @@ async fn replacing_one_component_leaves_the_other_running() {
             .map(|one| (one.run, one.generation))
             .collect::<Vec<_>>()
     };
-    let socket = dir.path().join("run/homes/two/data/absent");
+    let socket = net.path("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();
     let stop = ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), Some("core"));
     net.local.control("two", stop).await.unwrap();
@@ -108,16 +90,12 @@ async fn replacing_one_component_leaves_the_other_running() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn an_unexpected_exit_is_recorded_with_the_log_tail() {
-    let dir = tempfile::tempdir().unwrap();
     let args = BTreeMap::from([(0, vec!["--exit=7", "--spam=8388608"])]);
-    let mut net = Net::up(
-        dir.path(),
-        NetConfig {
-            nodes: 1,
-            args,
-            ..NetConfig::default()
-        },
-    )
+    let mut net = Net::up(NetConfig {
+        nodes: 1,
+        args,
+        ..NetConfig::default()
+    })
     .await;
     let (code, requested, tail) = net
         .wait_for_record("the exit", |record| match record {
@@ -140,12 +118,11 @@ async fn an_unexpected_exit_is_recorded_with_the_log_tail() {
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
 async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
-    let dir = tempfile::tempdir().unwrap();
     let config = NetConfig {
         lease: Some(Ms(1500)),
         ..NetConfig::default()
     };
-    let mut net = Net::up(dir.path(), config).await;
+    let mut net = Net::up(config).await;
     deploy_two_components(&net).await;
     net.local.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
     let app = net.local.state("two").await.unwrap().components[0].pid.unwrap();
@@ -166,13 +143,12 @@ async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_child_that_left_the_process_group_is_paused_with_its_node_and_killed_after_a_crash() {
-    let dir = tempfile::tempdir().unwrap();
     let config = NetConfig {
         nodes: 1,
         args: BTreeMap::from([(0, vec!["--escape"])]),
         ..NetConfig::default()
     };
-    let mut net = Net::up(dir.path(), config).await;
+    let mut net = Net::up(config).await;
     let run = net.run.clone();
     let pids = || process_table::pids_of_run(&run);
     let leads_group = |pid: &u32| process_table::group_of(*pid) == Some(*pid);
@@ -209,14 +185,13 @@ async fn a_child_that_left_the_process_group_is_paused_with_its_node_and_killed_
 #[tokio::test]
 #[ignore = "starts node processes; depends on the wall clock"]
 async fn a_node_whose_grace_period_outlasts_the_lease_is_restarted_later() {
-    let dir = tempfile::tempdir().unwrap();
     let config = NetConfig {
         nodes: 1,
         args: BTreeMap::from([(0, vec!["--stubborn"])]),
         lease: Some(Ms(500)),
         ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), config).await;
+    let net = Net::up(config).await;
     let address = net.local.endpoint("n-0", "p2p").unwrap().address;
     wait_until("the node ignores SIGTERM", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
@@ -234,13 +209,12 @@ async fn a_node_whose_grace_period_outlasts_the_lease_is_restarted_later() {
 #[tokio::test]
 #[ignore = "starts node processes"]
 async fn a_twin_is_killed_and_a_clock_is_reset_when_the_lease_expires() {
-    let dir = tempfile::tempdir().unwrap();
     let config = NetConfig {
         nodes: 2,
         lease: Some(Ms::secs(3)),
         ..NetConfig::default()
     };
-    let mut net = Net::up(dir.path(), config).await;
+    let mut net = Net::up(config).await;
     let skew = trialnet_model::fault::clock::ClockSkew {
         offset_ms: 60_000,
         drift_ppm: 0,

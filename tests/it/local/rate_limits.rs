@@ -19,13 +19,12 @@ async fn measure_throughput(net: &Net, (from, to): (usize, usize), rate: u64) ->
 #[ignore = "starts node processes; depends on the wall clock"]
 async fn a_rate_limit_throttles_one_direction_until_reverted() {
     const RATE: u64 = 8_000_000;
-    let dir = tempfile::tempdir().unwrap();
     let config = NetConfig {
         nodes: 3,
         links: vec![(0, 1), (1, 2)],
         ..NetConfig::default()
     };
-    let net = Net::up(dir.path(), config).await;
+    let net = Net::up(config).await;
     net.wait_for_link(0).await;
     net.wait_for_link(1).await;
     // Throughput never exceeds the limit, and is close to it whenever the proxies get enough CPU.
@@ -80,17 +79,7 @@ async fn a_rate_limit_throttles_one_direction_until_reverted() {
         loss: 0.5,
         ..rate_limit(0, 1)
     };
-    assert_eq!(
-        net.set_links(&[], &[lossy]).await.unwrap_err().code().as_str(),
-        "infra/unsupported"
-    );
-    assert_eq!(
-        net.set_links(&[], &[rate_limit(0, 2)])
-            .await
-            .unwrap_err()
-            .code()
-            .as_str(),
-        "infra/io"
-    );
+    assert_eq!(code_of(net.set_links(&[], &[lossy]).await), "infra/unsupported");
+    assert_eq!(code_of(net.set_links(&[], &[rate_limit(0, 2)]).await), "infra/io");
     net.down().await;
 }

@@ -10,12 +10,12 @@ use trialnet_agent::wire::token::token_digest;
 use trialnet_agent::wire::{Connection, Response};
 use trialnet_model::error::InfraCode;
 
-use super::{TIMEOUT, TOKEN, free_port, wait_for};
+use super::{TIMEOUT, TOKEN, free_port, wait_until};
 use crate::support;
 
 async fn read_result(port: u16, token: &str) -> Response {
     let connect = async || TcpStream::connect(("127.0.0.1", port)).await.ok();
-    let stream = wait_for("the runner accepts connections", connect).await;
+    let stream = wait_until("the runner accepts connections", connect).await;
     let request = JobRequest::ReadResult {
         token: token.to_owned(),
     };

@@ -9,7 +9,7 @@ async fn a_missing_binary_exits_the_container_and_names_the_key_to_set() {
     let mut spec = spec(dir.path(), &[]);
     spec.program = Some("no-such-chain".into());
     let mut supervisor = Supervisor::start(dir.path(), spec);
-    let status = wait_for("the supervisor exits", async || supervisor.child.try_wait().unwrap()).await;
+    let status = wait_until("the supervisor exits", async || supervisor.child.try_wait().unwrap()).await;
     assert_eq!(status.code(), Some(127));
     let errors = fs::read_to_string(dir.path().join("errors")).unwrap();
     assert!(errors.contains("`no-such-chain`"), "{errors}");

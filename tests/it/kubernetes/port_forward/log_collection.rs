@@ -39,7 +39,7 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
         let wait_for_line = |expected: &'static str| {
             let text = &text;
             async move {
-                eventually(expected, || async {
+                wait_until(expected, || async {
                     let now = text();
                     if now.lines().any(|line| line == expected) {
                         Ok(())
@@ -66,7 +66,7 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         relay.set(Mode::Open);
         let now = text().lines().count();
-        eventually("more lines", || async {
+        wait_until("more lines", || async {
             if text().lines().count() > now + 100 {
                 Ok(())
             } else {
@@ -86,7 +86,7 @@ async fn logs_are_complete_across_restarts_new_pods_and_broken_streams() {
         })
         .await
         .unwrap();
-        eventually("lines of the new pod", || async {
+        wait_until("lines of the new pod", || async {
             let last = text().lines().last().unwrap_or_default().to_owned();
             if last.starts_with("1 ") || last.starts_with("2 ") {
                 Ok(())

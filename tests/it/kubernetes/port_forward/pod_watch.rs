@@ -37,7 +37,7 @@ async fn pod_startup_failures_are_diagnosed_quickly() {
         let start = Instant::now();
         for (name, _, _, code, fragment) in &cases {
             let node = (*name).to_owned();
-            let error = eventually(name, || async {
+            let error = wait_until(name, || async {
                 diagnose(&pods, &namespace.client, &node).await.ok_or_else(|| format!("{:?}", pods.get(&format!("{node}-0"))))
             })
             .await;
@@ -70,7 +70,7 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
                     .unwrap();
                 let start = Instant::now();
                 let node = node.to_owned();
-                let infra_failure = eventually("an infrastructure error", || async {
+                let infra_failure = wait_until("an infrastructure error", || async {
                     diagnose(&pods, &client, &node).await.ok_or_else(|| "none".to_owned())
                 })
                 .await;
