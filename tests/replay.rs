@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::time::Instant;
 
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -24,10 +25,13 @@ use trialnet_scenario::Options;
 
 const SCENARIOS: &str = "scenarios";
 const RECORDINGS: &str = "fixtures/recordings";
+/// The flag of `ci/time-tests.sh`, which libtest has and `libtest_mimic` does not.
+const REPORT_TIME: &str = "--report-time";
 
 fn main() -> ExitCode {
     let trials = trials().unwrap_or_else(|error| vec![Trial::test("scenarios are found", || Err(error))]);
-    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+    let arguments = Arguments::from_iter(std::env::args().filter(|argument| argument != REPORT_TIME));
+    libtest_mimic::run(&arguments, trials).exit_code()
 }
 
 /// One test for each recording, named like its scenario without the extension. While recording, every scenario of a
@@ -40,10 +44,20 @@ fn trials() -> Result<Vec<Trial>, Failed> {
         let is_recordable = is_recording() && scenario.get("network").is_some_and(is_real_chain);
         if is_recordable || recording_path(&file)?.is_file() {
             let name = file.with_extension("").display().to_string();
-            trials.push(Trial::test(name, move || replay(&file)));
+            trials.push(Trial::test(name.clone(), move || report_time(&name, || replay(&file))));
         }
     }
     Ok(trials)
+}
+
+#[expect(clippy::print_stdout, reason = "the harness does not print times")]
+fn report_time(name: &str, test: impl FnOnce() -> Result<(), Failed>) -> Result<(), Failed> {
+    let began = Instant::now();
+    test()?;
+    if std::env::args().any(|argument| argument == REPORT_TIME) {
+        println!("\ntest {name} ... ok <{:.3}s>", began.elapsed().as_secs_f64());
+    }
+    Ok(())
 }
 
 fn is_recording() -> bool {

@@ -11,6 +11,9 @@ on:
 permissions:
   contents: read
 
+env:
+  TRIALNET_TEST_FULL: "1" # The judge's tests run all of their cases.
+
 jobs:
   changed-lines:
     if: github.event_name == 'pull_request'

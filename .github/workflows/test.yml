@@ -31,10 +31,12 @@ jobs:
       - if: always()
         uses: actions/upload-artifact@v7
         with:
-          name: junit-gate
-          path: target/nextest/*/junit.xml
+          name: gate
+          path: |
+            target/gate
+            target/nextest/*/junit.xml
 
-  full:
+  nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     name: ${{ matrix.task }}
     runs-on: ubuntu-26.04
@@ -44,9 +46,13 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - { task: portability }
           - { task: full seeded }
+          - { task: full local, as_root: true }
           - { task: full local-scenarios }
           - { task: full kind, cluster: kind, as_root: true } # One test creates a PID namespace.
+          - { task: full kind-scenarios, cluster: kind }
+          - { task: full two-cluster-scenarios, cluster: kind, second_cluster: true }
           - { task: full multi-node, cluster: kind, workers: 3 }
           - { task: full multi-node-scenarios, cluster: kind, workers: 3 }
           - { task: full minikube, cluster: minikube }
@@ -56,6 +62,16 @@ jobs:
     steps:
       - uses: actions/checkout@v7
       - uses: ./.github/actions/setup
+      - if: matrix.task == 'full local'
+        name: Install the programs that only these tests need
+        run: |
+          GOBIN=$RUNNER_TEMP/bin go install github.com/cometbft/cometbft/abci/cmd/abci-cli@v0.38.17
+          cargo install --locked --root "$RUNNER_TEMP" --features softsign tmkms@0.15.0
+          sudo install "$RUNNER_TEMP/bin/abci-cli" /usr/local/bin/abci-cli-0.38.17
+          sudo install "$RUNNER_TEMP/bin/tmkms" /usr/local/bin/tmkms-0.15.0
+      # The cluster that is created last becomes the current context.
+      - if: matrix.second_cluster
+        run: kind create cluster --name trialnet-b --wait 5m
       - if: matrix.cluster == 'kind'
         run: |
           jq -n --argjson workers ${{ matrix.workers || 0 }} '{
@@ -68,7 +84,13 @@ jobs:
           minikube start --profile trialnet --driver docker --container-runtime containerd --nodes 3
           echo TRIALNET_TEST_CONTEXT=trialnet >>"$GITHUB_ENV"
       - run: pip install --group docs/examples/pytest/pyproject.toml:dev
-      - run: ${{ matrix.as_root && 'sudo -E env "PATH=$PATH" ' || '' }}cargo xtask ${{ matrix.task }}
+      - if: ${{ !matrix.as_root }}
+        run: cargo xtask ${{ matrix.task }}
+      # The `sudo` of Ubuntu 26.04 is sudo-rs, which ignores `-E`. `HOME` leads to the toolchain and the kubeconfig.
+      - if: matrix.as_root
+        run: >
+          sudo env "HOME=$HOME" "PATH=$PATH" "TRIALNET_TEST_CONTEXT=$TRIALNET_TEST_CONTEXT"
+          cargo xtask ${{ matrix.task }}
       - if: always() && startsWith(matrix.task, 'full')
         uses: actions/upload-artifact@v7
         with:

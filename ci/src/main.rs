@@ -9,6 +9,8 @@ mod agent;
 mod bench;
 mod command;
 mod tiers;
+#[cfg(test)]
+mod workflow_tests;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -17,11 +19,12 @@ const USAGE: &str = "\
 Usage: cargo xtask TASK
 
 Test tiers (see CONTRIBUTING.md). Each ARGUMENT goes to `cargo nextest run`, such as a part of a test's name.
-  static                    formatting, lints, documentation, licences, and a type check for macOS and arm64
+  static                    formatting, lints and licences
   unit [ARGUMENT…]          the tests that need only Rust
   process [ARGUMENT…]       the gate's tests on real processes
   cluster [ARGUMENT…]       the gate's tests on the kind cluster that TRIALNET_TEST_CONTEXT names
   full PROFILE [ARGUMENT…]  one profile of the full suite; .config/nextest.toml describes them
+  portability               the documentation, and a type check for macOS and for arm64 with musl
 
 Other tasks:
   agent [DIR…]              build the static trialnet-agent for x86-64 and arm64, and copy it beside trialnet
@@ -39,6 +42,7 @@ fn main() -> ExitCode {
     }
     let result = match arguments.as_slice() {
         ["static"] => tiers::run_static(),
+        ["portability"] => tiers::run_portability(),
         ["unit", rest @ ..] => tiers::run_unit(rest),
         [tier @ ("process" | "cluster"), rest @ ..] => tiers::run_ignored(tier, rest),
         ["full", profile, rest @ ..] => tiers::run_full(profile, rest),

@@ -1,19 +1,33 @@
 //! The test tiers. `.config/nextest.toml` selects their tests; this module adds the flags and environment variables,
 //! which a nextest profile cannot set.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
-use std::process::Command;
 
 use crate::command::{self, cargo, run};
 
 /// Fails on any warning of rustc, clippy, rustdoc or cargo, such as that for an unused dependency.
 const DENY_WARNINGS: &str = "--config=build.warnings='deny'";
 
-/// Checks formatting, lints, documentation, licences, the features of the release, and that other platforms compile.
+/// Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are reused.
+const SEEDED_FLAGS: &[&str] = &[
+    "--release",
+    "--config=profile.release.package.trialnet-model.overflow-checks=true",
+    "--config=profile.release.package.trialnet-judge.overflow-checks=true",
+    "--config=profile.release.package.trialnet-engine.overflow-checks=true",
+    "--config=profile.release.package.trialnet-scenario.overflow-checks=true",
+    "--config=profile.release.package.trialnet-chain.overflow-checks=true",
+    "--config=profile.release.package.trialnet-chains.overflow-checks=true",
+    "--config=profile.release.package.trialnet-observer.overflow-checks=true",
+    "--config=profile.release.package.trialnet-rpc.overflow-checks=true",
+];
+
+/// Checks formatting, lints, licences, and the features of the libraries.
 pub(crate) fn run_static() -> Result<(), String> {
     command::require_subcommand("deny")?;
     run(&mut cargo(&["fmt", "--all", "--check"]))?;
     check_release_features()?;
+    check_shared_build()?;
     // `--all-targets` leaves out the test targets that have `test = false`. The second pass checks only those.
     for targets in ["--all-targets", "--test=*"] {
         run(&mut cargo(&[
@@ -24,34 +38,44 @@ pub(crate) fn run_static() -> Result<(), String> {
             DENY_WARNINGS,
         ]))?;
     }
-    check_documentation()?;
-    crate::agent::check_other_platforms()?;
     // Advisories are left out: they need the network and change without a commit.
     run(cargo(&["deny", "--all-features", "check"]).args(["bans", "licenses", "sources"]))
+}
+
+/// Checks the documentation of the libraries, and that the other platforms compile.
+pub(crate) fn run_portability() -> Result<(), String> {
+    run(cargo(&["doc", "--no-deps", "--workspace", "--lib"]).args(["--quiet", DENY_WARNINGS]))?;
+    crate::agent::check_other_platforms()
 }
 
 /// Checks that the release does not have tokio's `test-util`, which the tests enable.
 fn check_release_features() -> Result<(), String> {
     let mut tree = cargo(&["tree", "--package=trialnet", "--edges=normal", "--format={f}"]);
     if command::read_output(&mut tree)?.contains("test-util") {
-        return Err("the release has the feature `test-util`; enable it only in [dev-dependencies]".to_owned());
+        return Err("the release has the feature `test-util`; enable it only for tests".to_owned());
     }
     Ok(())
 }
 
-/// Builds the documentation of the libraries from the crates that clippy has just checked.
-///
-/// Cargo reuses those only with clippy's wrapper and features. `--examples` enables the features of dev-dependencies.
-fn check_documentation() -> Result<(), String> {
-    let sysroot = command::read_output(Command::new("rustc").arg("--print=sysroot"))?;
-    let mut doc = cargo(&["doc", "--no-deps", "--workspace", "--lib", "--examples"]);
-    run(doc
-        .args(["--quiet", DENY_WARNINGS])
-        .env(
-            "RUSTC_WORKSPACE_WRAPPER",
-            format!("{}/bin/clippy-driver", sysroot.trim()),
-        )
-        .env("CLIPPY_ARGS", ""))
+/// Checks that the tests add no feature to a library of `cargo run`, which they would then compile again.
+fn check_shared_build() -> Result<(), String> {
+    // The second view leaves out the libraries of macros and build scripts, which have their own features.
+    for edges in ["normal,build", "normal,no-proc-macro"] {
+        let built = list_libraries(&["--edges", edges])?;
+        let tested = list_libraries(&["--workspace", "--edges", edges, "--edges=dev"])?;
+        if let Some(library) = built.difference(&tested).next() {
+            return Err(format!(
+                "the tests have more features than `{library}`; add them to tests/features/Cargo.toml"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name, the version and the features of each package that `cargo tree` shows with these `flags`.
+fn list_libraries(flags: &[&str]) -> Result<BTreeSet<String>, String> {
+    let tree = command::read_output(cargo(&["tree", "--prefix=none", "--format={p} {f}"]).args(flags))?;
+    Ok(tree.lines().map(|line| line.replace(" (*)", "")).collect())
 }
 
 /// Runs the tests that are not `#[ignore]`d.
@@ -59,9 +83,14 @@ pub(crate) fn run_unit(arguments: &[&str]) -> Result<(), String> {
     run_nextest("unit", &[], &[], arguments)
 }
 
-/// Runs the `#[ignore]`d tests that a profile of the gate lists.
+/// Runs the `#[ignore]`d tests that a profile of the gate selects.
 pub(crate) fn run_ignored(profile: &str, arguments: &[&str]) -> Result<(), String> {
     run_nextest(profile, &["--run-ignored=only"], &[], arguments)
+}
+
+/// Returns whether a profile of the full suite selects among the `#[ignore]`d tests.
+pub(crate) fn runs_ignored_tests(profile: &str) -> bool {
+    profile != "seeded" && !profile.ends_with("-scenarios")
 }
 
 /// Runs a profile of the full suite.
@@ -69,21 +98,10 @@ pub(crate) fn run_full(profile: &str, arguments: &[&str]) -> Result<(), String> 
     if profile.ends_with("-scenarios") {
         return run_scenarios(profile, arguments);
     }
-    let flags: &[&str] = match profile {
-        // Overflow checks only in the crates that calculate verdicts, so that a release build's dependencies are
-        // reused.
-        "seeded" => &[
-            "--release",
-            "--config=profile.release.package.trialnet-model.overflow-checks=true",
-            "--config=profile.release.package.trialnet-judge.overflow-checks=true",
-            "--config=profile.release.package.trialnet-engine.overflow-checks=true",
-            "--config=profile.release.package.trialnet-scenario.overflow-checks=true",
-            "--config=profile.release.package.trialnet-chain.overflow-checks=true",
-            "--config=profile.release.package.trialnet-chains.overflow-checks=true",
-            "--config=profile.release.package.trialnet-observer.overflow-checks=true",
-            "--config=profile.release.package.trialnet-rpc.overflow-checks=true",
-        ],
-        _ => &["--run-ignored=only"],
+    let flags = if runs_ignored_tests(profile) {
+        &["--run-ignored=only"]
+    } else {
+        SEEDED_FLAGS
     };
     let random_seed = |_| (RandomState::new().hash_one(()) % 1_000_000_000).to_string();
     let seed = std::env::var("TRIALNET_SEED").unwrap_or_else(random_seed);

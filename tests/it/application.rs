@@ -183,48 +183,6 @@ fn each_expectation_about_a_cosmos_application_can_pass_and_fail() {
     }
 }
 
-#[test]
-#[ignore = "needs chain binaries"]
-fn a_refused_fee_is_not_the_failure_of_a_message() {
-    require_binary("wasmd-0.55.1");
-    let session = Session::start(
-        "[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 1\nblock_time = '200ms'
-         config.'app.minimum-gas-prices' = '0.025stake'
-         accounts = { bob = '20000stake', carol = '1stake' }",
-    );
-    let vote = |from: &str, error: &str| {
-        let message = "'@type' = '/cosmos.gov.v1.MsgVote', proposal_id = 9, option = 'VOTE_OPTION_YES'";
-        format!("tx = {{ from = '{from}', message = {{ {message} }}, fails = '{error}' }}")
-    };
-    session.pass(&vote("bob", "inactive proposal"));
-    session.fail(&vote("bob", "insufficient funds"), "expect/tx", "inactive proposal");
-    let unpaid = session.send(&vote("carol", "insufficient funds"));
-    assert_ne!(unpaid["state"], "passed", "{unpaid:#}");
-    assert!(unpaid.to_string().contains("cannot pay the fee"), "{unpaid:#}");
-}
-
-#[test]
-#[ignore = "needs chain binaries"]
-fn an_ethereum_account_pays_and_is_rejected() {
-    require_binary("geth-1.13.15");
-    let session = Session::start(
-        "[network]\nchain = 'ethereum-clique'\nvalidators = 1\n\
-         accounts.alice.mnemonic = 'test test test test test test test test test test test junk'
-         accounts.alice.balance = '1ether'",
-    );
-    session.pass("tx = { from = 'alice', to = 'validator-0', amount = '2ether', fails = 'insufficient funds' }");
-    session.pass("id = 'reverter'\ntx = { from = 'validator-0', code = '0x6005600c60003960056000f360006000fd' }");
-    // A wallet can spend nearly all that it has.
-    let new_account = "0x70997970c51812dc3a010c7d01b50e0d17dc79c8";
-    session.pass(&format!(
-        "tx = {{ from = 'alice', to = '{new_account}', amount = '990000000gwei' }}"
-    ));
-    assert_eq!(session.pass("expect.tx = {}")["gas_used"], 21_000);
-    let result = session.pass("expect.tx.of = 'reverter'");
-    assert_eq!(result["contract"].as_str().map(str::len), Some(42), "{result}");
-    session.pass("tx = { call = 'reverter', fails = 'execution reverted' }");
-}
-
 /// A node that crashes on one amount.
 const NODE: &str = r#"
 import http.server, os, sys, time
@@ -241,37 +199,6 @@ class Node(http.server.BaseHTTPRequestHandler):
 START = time.monotonic()
 http.server.HTTPServer((sys.argv[1], int(sys.argv[2])), Node).serve_forever()
 "#;
-
-#[test]
-#[ignore = "needs Python"]
-fn a_generated_load_finds_the_lowest_value_of_a_million() {
-    let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("node.py"), NODE).unwrap();
-    let scenario = r#"
-        steps = [{ load = { generate = true, for = "20s" } }]
-        network.validators = 1
-        [network.chain]
-        consensus = "none"
-        files."node.py".from = "./node.py"
-        components.node = { binary = "python3", args = "node.py {{ node.ip }} {{ node.ports.rpc }}", ports.rpc = 8000 }
-        queries.height = "/status#/height"
-        operations.pay = { kind = "transaction", request = "/pay/{{ integer(1, 1000000) }}" }
-        "#;
-    fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
-    let mut command = support::trialnet(dir.path());
-    let output = command
-        .args(["run", "scenario.toml", "--dir", "run", "--seed", "1"])
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
-    let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
-    assert_verdict(
-        &serde_json::from_slice(&report).unwrap(),
-        Verdict::LivenessFailed,
-        &text,
-    );
-    assert!(text.contains("integer divide by zero"), "{text}");
-}
 
 #[test]
 fn mistakes_in_accounts_and_proposals_are_found_before_the_run() {
@@ -357,4 +284,81 @@ fn the_example_in_the_book_is_the_shipped_scenario() {
     let scenario = include_str!("../../scenarios/cosmos-sdk/application.toml");
     let (_, body) = scenario.split_once("\n\n").unwrap();
     assert!(include_str!("../../docs/application.md").contains(body));
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs chain binaries"]
+    fn a_refused_fee_is_not_the_failure_of_a_message() {
+        require_binary("wasmd-0.55.1");
+        let session = Session::start(
+            "[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 1\nblock_time = '200ms'
+         config.'app.minimum-gas-prices' = '0.025stake'
+         accounts = { bob = '20000stake', carol = '1stake' }",
+        );
+        let vote = |from: &str, error: &str| {
+            let message = "'@type' = '/cosmos.gov.v1.MsgVote', proposal_id = 9, option = 'VOTE_OPTION_YES'";
+            format!("tx = {{ from = '{from}', message = {{ {message} }}, fails = '{error}' }}")
+        };
+        session.pass(&vote("bob", "inactive proposal"));
+        session.fail(&vote("bob", "insufficient funds"), "expect/tx", "inactive proposal");
+        let unpaid = session.send(&vote("carol", "insufficient funds"));
+        assert_ne!(unpaid["state"], "passed", "{unpaid:#}");
+        assert!(unpaid.to_string().contains("cannot pay the fee"), "{unpaid:#}");
+    }
+
+    #[test]
+    #[ignore = "needs chain binaries"]
+    fn an_ethereum_account_pays_and_is_rejected() {
+        require_binary("geth-1.13.15");
+        let session = Session::start(
+            "[network]\nchain = 'ethereum-clique'\nvalidators = 1\n\
+         accounts.alice.mnemonic = 'test test test test test test test test test test test junk'
+         accounts.alice.balance = '1ether'",
+        );
+        session.pass("tx = { from = 'alice', to = 'validator-0', amount = '2ether', fails = 'insufficient funds' }");
+        session.pass("id = 'reverter'\ntx = { from = 'validator-0', code = '0x6005600c60003960056000f360006000fd' }");
+        // A wallet can spend nearly all that it has.
+        let new_account = "0x70997970c51812dc3a010c7d01b50e0d17dc79c8";
+        session.pass(&format!(
+            "tx = {{ from = 'alice', to = '{new_account}', amount = '990000000gwei' }}"
+        ));
+        assert_eq!(session.pass("expect.tx = {}")["gas_used"], 21_000);
+        let result = session.pass("expect.tx.of = 'reverter'");
+        assert_eq!(result["contract"].as_str().map(str::len), Some(42), "{result}");
+        session.pass("tx = { call = 'reverter', fails = 'execution reverted' }");
+    }
+
+    #[test]
+    #[ignore = "needs Python"]
+    fn a_generated_load_finds_the_lowest_value_of_a_million() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("node.py"), NODE).unwrap();
+        let scenario = r#"
+        steps = [{ load = { generate = true, for = "20s" } }]
+        network.validators = 1
+        [network.chain]
+        consensus = "none"
+        files."node.py".from = "./node.py"
+        components.node = { binary = "python3", args = "node.py {{ node.ip }} {{ node.ports.rpc }}", ports.rpc = 8000 }
+        queries.height = "/status#/height"
+        operations.pay = { kind = "transaction", request = "/pay/{{ integer(1, 1000000) }}" }
+        "#;
+        fs::write(dir.path().join("scenario.toml"), with_hang_guards(scenario)).unwrap();
+        let mut command = support::trialnet(dir.path());
+        let output = command
+            .args(["run", "scenario.toml", "--dir", "run", "--seed", "1"])
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
+        let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
+        assert_verdict(
+            &serde_json::from_slice(&report).unwrap(),
+            Verdict::LivenessFailed,
+            &text,
+        );
+        assert!(text.contains("integer divide by zero"), "{text}");
+    }
 }

@@ -374,21 +374,6 @@ fn run(name: &str, expected: Verdict, steps: &str) -> String {
     output
 }
 
-#[test]
-#[ignore = "starts node processes"]
-fn a_verbose_run_prints_every_event_and_check() {
-    let text = run(
-        "passes",
-        Verdict::Passed,
-        "[[steps]]\nname = \"the chain runs\"\nexpect.height = { at_least = 2, within = \"2m\" }\n\
-         [[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-2\"] }\n\
-         [[steps]]\nexpect.progress = { blocks = 2, within = \"2m\" }\n\
-         [[steps]]\nheal = [\"victim\"]\n\
-         [[steps]]\nexpect.recovery = { of = \"victim\", within = \"2m\" }\n",
-    );
-    insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!("passes", text) });
-}
-
 /// Writes a suite with a pass, an expected failure, a service that fails at its first start, and a real failure.
 fn write_mixed_suite(dir: &Path) {
     let network = "[network]\nchain = 'devnode'\nvalidators = 1\n";
@@ -407,49 +392,6 @@ fn write_mixed_suite(dir: &Path) {
     let script = "#!/bin/sh\n[ -e \"$0.failed\" ] && echo ready && exec sleep 600\ntouch \"$0.failed\"\nexit 1\n";
     std::fs::write(dir.join("once.sh"), script).unwrap();
     std::fs::set_permissions(dir.join("once.sh"), PermissionsExt::from_mode(0o755)).unwrap();
-}
-
-#[test]
-#[ignore = "starts node processes"]
-fn a_suite_retries_errors_honors_outcomes_and_merges_its_reports() {
-    let dir = tempfile::tempdir().unwrap();
-    write_mixed_suite(dir.path());
-    let output = call(
-        dir.path(),
-        &["run", ".", "--retries", "1", "--json", "--markdown", "table.md"],
-    );
-    let text = transcript(&output);
-    assert_eq!(output.status.code(), Some(100), "{text}");
-    let results: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let runs = results["runs"].as_array().unwrap().iter();
-    let statuses: Vec<_> = runs.map(|run| run["status"].as_str().unwrap()).collect();
-    assert_eq!(statuses, ["passed", "expected-failure", "flaky", "failed"], "{text}");
-    let screen = String::from_utf8_lossy(&output.stderr);
-    assert!(screen.lines().count() < 24, "{screen}");
-    assert!(screen.ends_with("report  .trialnet/latest/index.html\n"), "{screen}");
-
-    let read = |file: &str| std::fs::read_to_string(dir.path().join(file)).unwrap();
-    let junit = read(".trialnet/latest/junit.xml");
-    assert_eq!(
-        (junit.matches("<testsuite ").count(), junit.matches("<failure ").count()),
-        (4, 1)
-    );
-    for shown in [
-        &*screen,
-        &junit,
-        &read("table.md"),
-        &read(".trialnet/latest/index.html").replace("&#x2f;", "/"),
-    ] {
-        assert!(shown.contains("passed on attempt 2 (infra/service-exited)"), "{shown}");
-    }
-    let has_run = |name: &str| {
-        dir.path()
-            .join(".trialnet/latest")
-            .join(name)
-            .join("report.html")
-            .is_file()
-    };
-    assert!(has_run("c-flaky") && has_run("c-flaky-2") && !has_run("d-fails-2"));
 }
 
 #[test]
@@ -477,5 +419,67 @@ fn a_warning_fails_validation_only_if_warnings_are_denied() {
     for command in ["validate", "run"] {
         let output = call(root(), &[command, file, "--deny-warnings"]);
         assert_eq!(output.status.code(), Some(94), "{}", transcript(&output));
+    }
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_verbose_run_prints_every_event_and_check() {
+        let text = run(
+            "passes",
+            Verdict::Passed,
+            "[[steps]]\nname = \"the chain runs\"\nexpect.height = { at_least = 2, within = \"2m\" }\n\
+         [[steps]]\nid = \"victim\"\nkill = { nodes = [\"validator-2\"] }\n\
+         [[steps]]\nexpect.progress = { blocks = 2, within = \"2m\" }\n\
+         [[steps]]\nheal = [\"victim\"]\n\
+         [[steps]]\nexpect.recovery = { of = \"victim\", within = \"2m\" }\n",
+        );
+        insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!("passes", text) });
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_suite_retries_errors_honors_outcomes_and_merges_its_reports() {
+        let dir = tempfile::tempdir().unwrap();
+        write_mixed_suite(dir.path());
+        let output = call(
+            dir.path(),
+            &["run", ".", "--retries", "1", "--json", "--markdown", "table.md"],
+        );
+        let text = transcript(&output);
+        assert_eq!(output.status.code(), Some(100), "{text}");
+        let results: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let runs = results["runs"].as_array().unwrap().iter();
+        let statuses: Vec<_> = runs.map(|run| run["status"].as_str().unwrap()).collect();
+        assert_eq!(statuses, ["passed", "expected-failure", "flaky", "failed"], "{text}");
+        let screen = String::from_utf8_lossy(&output.stderr);
+        assert!(screen.lines().count() < 24, "{screen}");
+        assert!(screen.ends_with("report  .trialnet/latest/index.html\n"), "{screen}");
+
+        let read = |file: &str| std::fs::read_to_string(dir.path().join(file)).unwrap();
+        let junit = read(".trialnet/latest/junit.xml");
+        assert_eq!(
+            (junit.matches("<testsuite ").count(), junit.matches("<failure ").count()),
+            (4, 1)
+        );
+        for shown in [
+            &*screen,
+            &junit,
+            &read("table.md"),
+            &read(".trialnet/latest/index.html").replace("&#x2f;", "/"),
+        ] {
+            assert!(shown.contains("passed on attempt 2 (infra/service-exited)"), "{shown}");
+        }
+        let has_run = |name: &str| {
+            dir.path()
+                .join(".trialnet/latest")
+                .join(name)
+                .join("report.html")
+                .is_file()
+        };
+        assert!(has_run("c-flaky") && has_run("c-flaky-2") && !has_run("d-fails-2"));
     }
 }

@@ -46,7 +46,7 @@ fn a_fault_is_refused_only_for_a_capability_that_its_targets_lack() {
         NodeKind::DeployedPod,
         NodeKind::AttachedPod,
     ];
-    for (action, fault) in fault_text::examples(&trialnet_chains::BUILTIN) {
+    for (action, fault) in crate::support::one_in(3, fault_text::examples(&trialnet_chains::BUILTIN)) {
         for (kind, has_clusters, has_networks) in iproduct!(kinds, [false, true], [false, true]) {
             if has_clusters && kind == NodeKind::AttachedPod {
                 continue;

@@ -25,19 +25,23 @@ exit 2
 expect.progress = { blocks = 1, within = "60s" }
 "#;
 
-#[test]
-#[ignore = "starts processes"]
-fn every_report_shows_the_cause_of_a_crash() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("crash.toml"), SCENARIO).unwrap();
-    let mut command = support::trialnet(dir.path());
-    let output = command.args(["run", "crash.toml", "--dir", "run"]).output().unwrap();
-    let terminal = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    let read = |file: &str| fs_err::read_to_string(dir.path().join("run").join(file)).unwrap();
-    let report = serde_json::from_str(&read("verdict.json")).unwrap();
-    support::assert_verdict(&report, Verdict::Infrastructure, &terminal);
-    assert!(!terminal.contains("main.go:147"), "{terminal}");
-    for text in [terminal, read("verdict.json"), read("junit.xml"), read("report.html")] {
-        assert!(text.contains("cause: panic: the genesis is broken"), "{text}");
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts processes"]
+    fn every_report_shows_the_cause_of_a_crash() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("crash.toml"), SCENARIO).unwrap();
+        let mut command = support::trialnet(dir.path());
+        let output = command.args(["run", "crash.toml", "--dir", "run"]).output().unwrap();
+        let terminal = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let read = |file: &str| fs_err::read_to_string(dir.path().join("run").join(file)).unwrap();
+        let report = serde_json::from_str(&read("verdict.json")).unwrap();
+        support::assert_verdict(&report, Verdict::Infrastructure, &terminal);
+        assert!(!terminal.contains("main.go:147"), "{terminal}");
+        for text in [terminal, read("verdict.json"), read("junit.xml"), read("report.html")] {
+            assert!(text.contains("cause: panic: the genesis is broken"), "{text}");
+        }
     }
 }

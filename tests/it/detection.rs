@@ -253,38 +253,6 @@ const NO_EFFECT: &str = "infra/fault-no-effect";
 const NOT_REVERTED: &str = "infra/revert-failed";
 
 #[test]
-#[ignore = "starts node processes"]
-fn every_fault_is_verified_and_reverted() {
-    let steps = [CUT, TIMED_CUT, DELAY, KILL, PAUSE, STOP];
-    let result = run(&steps.concat(), "");
-    result.assert_passed();
-    let faults = result.verdict["faults"].as_array().unwrap();
-    assert_eq!(faults.len(), steps.len(), "{faults:#?}");
-    for fault in faults {
-        for moment in [
-            "planned_ms",
-            "injected_ms",
-            "verified_ms",
-            "reverted_ms",
-            "revert_verified_ms",
-        ] {
-            assert!(fault[moment].is_i64(), "{moment}: {fault}");
-        }
-    }
-}
-
-#[test]
-#[ignore = "starts node processes"]
-fn a_partition_without_effect_is_detected() {
-    let result = run(CUT, "cut-nothing");
-    result.assert_finding(96, INFRASTRUCTURE, NO_EFFECT, None, "delivered a byte from validator-");
-    result.assert_no_effect();
-    let result = run(TIMED_CUT, "cut-nothing");
-    result.assert_finding(96, INFRASTRUCTURE, NO_EFFECT, Some("validator-3"), "delivered a byte");
-    result.assert_no_effect();
-}
-
-#[test]
 #[ignore = "starts node processes, and needs FUSE"]
 fn disk_and_clock_faults_without_effect_are_detected() {
     for (fault, tamper, observed) in [
@@ -415,30 +383,6 @@ fn a_resume_without_effect_is_detected() {
     result.assert_not_reverted("frozen");
 }
 
-#[test]
-#[ignore = "starts node processes"]
-fn a_fork_is_detected_even_in_truncated_records() {
-    let text = fs::read_to_string(repo_path("fixtures/scenarios/hash-mismatch.toml")).unwrap();
-    let text =
-        crate::support::without_outcome(&text).replace("\"30s\"", "\"2m\"") + "[invariants]\nmax_stall = \"60s\"\n";
-    let result = run_text(&text, "");
-    result.assert_finding(
-        100,
-        Verdict::SafetyViolated,
-        "safety/fork",
-        Some("liar-0"),
-        "from liar-0",
-    );
-    let height = result.verdict["findings"][0]["height"].as_u64();
-    assert_eq!(height, Some(8));
-    // Simulates a SIGKILL of trialnet after it observed the fork. The finding must remain.
-    let records = fs::read_to_string(result.run_dir().join("records.jsonl")).unwrap();
-    let lines: Vec<&str> = records.lines().collect();
-    let (code, stdout) = judge_records(result.dir.path(), &lines[..lines.len() - 3].join("\n"));
-    assert_eq!(code, Some(100), "{stdout}");
-    assert!(stdout.contains("safety/fork on liar-0 at height 8"), "{stdout}");
-}
-
 /// Judges `records` with the plan of the original run, in a directory without `verdict.json`.
 fn judge_records(dir: &Path, records: &str) -> (Option<i32>, String) {
     let truncated = dir.join("cut");
@@ -529,27 +473,6 @@ fn unsatisfiable_plans_are_rejected_with_the_quorum_calculation() {
     }
 }
 
-#[test]
-#[ignore = "depends on the wall clock"]
-fn a_missing_binary_is_an_infrastructure_error_with_an_install_hint() {
-    let text = fs::read_to_string(repo_path("scenarios/cometbft/kill-one.toml")).unwrap();
-    let text = text.replacen(
-        "[[steps]]",
-        "[versions.\"0.38.17\"]\nbinary = \"no-such-cometbft\"\n\n[[steps]]",
-        1,
-    );
-    let result = run_text(&text, "");
-    result.assert_finding(
-        96,
-        INFRASTRUCTURE,
-        "infra/binary-not-found",
-        None,
-        "no-such-cometbft is not on PATH: `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.17`",
-    );
-    result.assert_single_finding();
-    assert!(result.steps().iter().all(|state| *state == "not-reached"));
-}
-
 /// Returns a scenario that sends transfers to three sealers running the binary `geth`.
 fn transfer_scenario(geth: &Path) -> String {
     format!(
@@ -631,15 +554,96 @@ fn balances_above_the_total_supply_are_detected() {
 #[test]
 #[ignore = "needs chain binaries"]
 fn an_upgrade_plan_for_a_past_height_fails() {
-    require_binary("simd-0.45.16");
+    require_binary("wasmd-0.55.1");
     // Blocks are produced faster than the scenario's `block_time`.
     let text = "format = 2\nname = \"too-late\"\ntimeouts.start = \"20s\"\n[network]\nchain = \"cosmos-sdk\"\nversion \
-                = \"0.45.16\"\nblock_time = \"1s\"\nconfig = { \"consensus.timeout_commit\" = \"100ms\" }\n\
+                = \"wasmd-0.55.1\"\nblock_time = \"1s\"\nconfig = { \"consensus.timeout_commit\" = \"100ms\" }\n\
                 groups.validator = { role = \"validator\", count = 1 }\n[[steps]]\nexpect.log = { contains = \
-                \"height=50\", within = \"2m\" }\n[[steps]]\nid = \"v046\"\nupgrade = { strategy = \"at-height\", \
-                height = 45, plan = \"v045-to-v046\" }\n[[steps]]\nexpect.halt = { of = \"v046\", for = \"5s\" }\n";
+                \"height=50\", within = \"2m\" }\n[[steps]]\nid = \"v060\"\nupgrade = { strategy = \"at-height\", \
+                height = 45, plan = \"v0.60\" }\n[[steps]]\nexpect.halt = { of = \"v060\", for = \"5s\" }\n";
     let result = run_text(text, "");
     let shown = format!("{}{}", result.stderr, result.stdout);
     result.assert_outcome(100, Verdict::ExpectationFailed);
     assert_eq!(result.verdict["findings"][0]["code"], "upgrade/plan", "{shown}");
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn every_fault_is_verified_and_reverted() {
+        let steps = [CUT, TIMED_CUT, DELAY, KILL, PAUSE, STOP];
+        let result = run(&steps.concat(), "");
+        result.assert_passed();
+        let faults = result.verdict["faults"].as_array().unwrap();
+        assert_eq!(faults.len(), steps.len(), "{faults:#?}");
+        for fault in faults {
+            for moment in [
+                "planned_ms",
+                "injected_ms",
+                "verified_ms",
+                "reverted_ms",
+                "revert_verified_ms",
+            ] {
+                assert!(fault[moment].is_i64(), "{moment}: {fault}");
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_fork_is_detected_even_in_truncated_records() {
+        let text = fs::read_to_string(repo_path("fixtures/scenarios/hash-mismatch.toml")).unwrap();
+        let text =
+            crate::support::without_outcome(&text).replace("\"30s\"", "\"2m\"") + "[invariants]\nmax_stall = \"60s\"\n";
+        let result = run_text(&text, "");
+        result.assert_finding(
+            100,
+            Verdict::SafetyViolated,
+            "safety/fork",
+            Some("liar-0"),
+            "from liar-0",
+        );
+        let height = result.verdict["findings"][0]["height"].as_u64();
+        assert_eq!(height, Some(8));
+        // Simulates a SIGKILL of trialnet after it observed the fork. The finding must remain.
+        let records = fs::read_to_string(result.run_dir().join("records.jsonl")).unwrap();
+        let lines: Vec<&str> = records.lines().collect();
+        let (code, stdout) = judge_records(result.dir.path(), &lines[..lines.len() - 3].join("\n"));
+        assert_eq!(code, Some(100), "{stdout}");
+        assert!(stdout.contains("safety/fork on liar-0 at height 8"), "{stdout}");
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_partition_without_effect_is_detected() {
+        let result = run(CUT, "cut-nothing");
+        result.assert_finding(96, INFRASTRUCTURE, NO_EFFECT, None, "delivered a byte from validator-");
+        result.assert_no_effect();
+        let result = run(TIMED_CUT, "cut-nothing");
+        result.assert_finding(96, INFRASTRUCTURE, NO_EFFECT, Some("validator-3"), "delivered a byte");
+        result.assert_no_effect();
+    }
+
+    #[test]
+    #[ignore = "depends on the wall clock"]
+    fn a_missing_binary_is_an_infrastructure_error_with_an_install_hint() {
+        let text = fs::read_to_string(repo_path("scenarios/cometbft/kill-one.toml")).unwrap();
+        let text = text.replacen(
+            "[[steps]]",
+            "[versions.\"0.38.17\"]\nbinary = \"no-such-cometbft\"\n\n[[steps]]",
+            1,
+        );
+        let result = run_text(&text, "");
+        result.assert_finding(
+            96,
+            INFRASTRUCTURE,
+            "infra/binary-not-found",
+            None,
+            "no-such-cometbft is not on PATH: `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.17`",
+        );
+        result.assert_single_finding();
+        assert!(result.steps().iter().all(|state| *state == "not-reached"));
+    }
 }

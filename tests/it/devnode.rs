@@ -491,63 +491,6 @@ fn a_full_node_catches_up_after_a_late_start_torn_write_or_wipe() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn transactions_are_committed_and_change_validators() {
-    let mut links = mesh(4);
-    links.push((4, 0));
-    let mut net = Net::new(&[10, 10, 10, 10, 0], &links);
-    net.start();
-    net.wait_for_height(2);
-    let send = |node: &Node, tx: &str| -> Value {
-        node.result(&format!("/broadcast_tx_sync?tx={}", encode(&format!("\"{tx}\""))))
-            .unwrap()
-    };
-    let find = |node: &Node, response: &Value| -> Value {
-        let hash = response["hash"].as_str().unwrap().to_owned();
-        block_until("the transaction", || node.result(&format!("/tx?hash=0x{hash}")))
-    };
-    // Submits to a full node and queries another node.
-    let response = send(&net.nodes[4], "colour=blue");
-    assert_eq!(response["code"], 0);
-    let found = find(&net.nodes[2], &response);
-    assert_eq!(found["tx_result"]["code"], 0);
-    let again = encode("\"colour=blue\"");
-    let (_, error) = net.nodes[2].get(&format!("/broadcast_tx_sync?tx={again}")).unwrap();
-    assert_eq!(error["error"]["data"], "tx already exists in cache");
-    // "b=c" by POST.
-    let body = r#"{"jsonrpc":"2.0","id":7,"method":"broadcast_tx_sync","params":{"tx":"Yj1j"}}"#;
-    let post = format!(
-        "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
-        body.len()
-    );
-    let (status, response) = http_request(net.nodes[1].rpc, &post).unwrap();
-    assert_eq!((status, &response["id"]), (200, &Value::from(7)));
-    find(&net.nodes[3], &response["result"]);
-
-    let key = net.keys[4].public_key().base64();
-    let unknown = send(&net.nodes[0], &format!("val=ed25519!{key}!0"));
-    assert_eq!(unknown["code"], 5, "{unknown}");
-    let response = send(&net.nodes[0], &format!("val=ed25519!{key}!7"));
-    let height = number(&find(&net.nodes[0], &response)["height"]).unwrap();
-    net.wait_for_height(height + 3);
-    for (at, count) in [(height, "4"), (height + 1, "4"), (height + 2, "5")] {
-        let set = net.nodes[1].result(&format!("/validators?height={at}")).unwrap();
-        assert_eq!(set["total"], count, "at {at}, change in block {height}");
-    }
-    let status = net.nodes[4].result("/status").unwrap();
-    assert_eq!(status["validator_info"]["voting_power"], "7");
-    // The new validator votes.
-    block_until("a vote of the new validator", || {
-        let wal = std::fs::read_to_string(net.nodes[4].home.join("data/wal.jsonl"));
-        let me = status["validator_info"]["address"].as_str().unwrap();
-        let voter = format!("\"voter\":\"{me}\"");
-        wal.unwrap_or_default().contains(&voter)
-    });
-    net.wait_for_blocks(6);
-    net.assert_agreement();
-}
-
-#[test]
-#[ignore = "starts node processes"]
 fn full_nodes_relay_consensus_messages_and_transactions() {
     // v - f - v - f - v - f - v: no two validators are linked.
     let mut net = Net::new(&[10, 0, 10, 0, 10, 0, 10], &line(7));
@@ -751,4 +694,65 @@ fn a_node_with_a_mismatched_chain_id_exits_with_an_error() {
         log.contains(" ERROR stopped error=config.json has the chain ID 'other'"),
         "{log}"
     );
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn transactions_are_committed_and_change_validators() {
+        let mut links = mesh(4);
+        links.push((4, 0));
+        let mut net = Net::new(&[10, 10, 10, 10, 0], &links);
+        net.start();
+        net.wait_for_height(2);
+        let send = |node: &Node, tx: &str| -> Value {
+            node.result(&format!("/broadcast_tx_sync?tx={}", encode(&format!("\"{tx}\""))))
+                .unwrap()
+        };
+        let find = |node: &Node, response: &Value| -> Value {
+            let hash = response["hash"].as_str().unwrap().to_owned();
+            block_until("the transaction", || node.result(&format!("/tx?hash=0x{hash}")))
+        };
+        // Submits to a full node and queries another node.
+        let response = send(&net.nodes[4], "colour=blue");
+        assert_eq!(response["code"], 0);
+        let found = find(&net.nodes[2], &response);
+        assert_eq!(found["tx_result"]["code"], 0);
+        let again = encode("\"colour=blue\"");
+        let (_, error) = net.nodes[2].get(&format!("/broadcast_tx_sync?tx={again}")).unwrap();
+        assert_eq!(error["error"]["data"], "tx already exists in cache");
+        // "b=c" by POST.
+        let body = r#"{"jsonrpc":"2.0","id":7,"method":"broadcast_tx_sync","params":{"tx":"Yj1j"}}"#;
+        let post = format!(
+            "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
+            body.len()
+        );
+        let (status, response) = http_request(net.nodes[1].rpc, &post).unwrap();
+        assert_eq!((status, &response["id"]), (200, &Value::from(7)));
+        find(&net.nodes[3], &response["result"]);
+
+        let key = net.keys[4].public_key().base64();
+        let unknown = send(&net.nodes[0], &format!("val=ed25519!{key}!0"));
+        assert_eq!(unknown["code"], 5, "{unknown}");
+        let response = send(&net.nodes[0], &format!("val=ed25519!{key}!7"));
+        let height = number(&find(&net.nodes[0], &response)["height"]).unwrap();
+        net.wait_for_height(height + 3);
+        for (at, count) in [(height, "4"), (height + 1, "4"), (height + 2, "5")] {
+            let set = net.nodes[1].result(&format!("/validators?height={at}")).unwrap();
+            assert_eq!(set["total"], count, "at {at}, change in block {height}");
+        }
+        let status = net.nodes[4].result("/status").unwrap();
+        assert_eq!(status["validator_info"]["voting_power"], "7");
+        // The new validator votes.
+        block_until("a vote of the new validator", || {
+            let wal = std::fs::read_to_string(net.nodes[4].home.join("data/wal.jsonl"));
+            let me = status["validator_info"]["address"].as_str().unwrap();
+            let voter = format!("\"voter\":\"{me}\"");
+            wal.unwrap_or_default().contains(&voter)
+        });
+        net.wait_for_blocks(6);
+        net.assert_agreement();
+    }
 }

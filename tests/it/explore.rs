@@ -58,68 +58,6 @@ fn find_reproducer(dir: &Path) -> PathBuf {
 }
 
 #[test]
-#[ignore = "starts node processes"]
-fn a_bug_is_found_shrunk_and_then_known() {
-    let temporary = tempfile::tempdir().unwrap();
-    let dir = temporary.path();
-    write_node(dir, NODE);
-    let base = format!(
-        "format = 2\nname = 'base'\n\
-         [versions.buggy]\nbinary = './node'\nenv.TRIALNET = {:?}\n\
-         [network]\nchain = 'devnode'\nversion = 'buggy'\ngroups.validator.role = 'validator'\n",
-        exe()
-    );
-    let base = with_hang_guards(&base).replace("[invariants]", "[invariants]\nassertions = true");
-    fs::write(dir.join("base.toml"), &base).unwrap();
-    let mut others = list_features(dir);
-
-    // Runs of the base alone are no evidence.
-    fs::write(
-        dir.join("idle.toml"),
-        format!("{base}\n[explore]\nexclude = {others:?}\n"),
-    )
-    .unwrap();
-    run_command(dir, "explore idle.toml --candidates 1", 102);
-
-    append(&dir.join("idle.toml"), "known = ['no progress']\n");
-    assert!(run_command(dir, "explore idle.toml", 94).contains("not the ID of a signature"));
-
-    others.retain(|name| name != "restart");
-    append(&dir.join("base.toml"), &format!("\n[explore]\nexclude = {others:?}\n"));
-
-    let explore = "explore base.toml --dir results --seed 1 --candidates 1";
-    let printed = run_command(dir, explore, 100);
-    assert!(
-        printed.contains("safety/assertion: the home is new") && printed.contains("5 of 5 reruns"),
-        "{printed}"
-    );
-    let file = find_reproducer(dir);
-    assert_eq!(fs::read_to_string(&file).unwrap().matches("restart = ").count(), 1);
-    let printed = run_command(dir, &format!("run {}", file.display()), 0);
-    assert!(printed.contains("FAILED AS EXPECTED"), "{printed}");
-
-    append(&dir.join("results/results.jsonl"), "{\"incomplete");
-    append(
-        &dir.join("base.toml"),
-        &format!("known = [{:?}]\n", file.file_stem().unwrap()),
-    );
-    assert!(run_command(dir, explore, 0).contains("4 candidates: 2 passed, 2 failed"));
-
-    // A new binary may or may not have the bug.
-    let base = fs::read_to_string(dir.join("base.toml")).unwrap();
-    fs::write(dir.join("base.toml"), base.replace("known = ", "# known = ")).unwrap();
-    let resume = format!("{explore} --shrink-runs 0");
-    append(&dir.join("node"), "# rebuilt\n");
-    assert!(run_command(dir, &resume, 100).contains("3 candidates: 1 passed, 2 failed"));
-    write_node(dir, &NODE.replace("first=false", "first=true"));
-    assert!(run_command(dir, &resume, 0).contains("no longer occurs"));
-    assert!(!file.exists());
-
-    append(&dir.join("base.toml"), "[load]\nrate = 1\n");
-    assert!(run_command(dir, explore, 2).contains("another base"));
-}
-
-#[test]
 #[ignore = "needs wasmd-0.60.11"]
 fn generated_transactions_are_replayed_before_a_failure_is_shrunk() {
     support::require_binary("wasmd-0.60.11");
@@ -145,4 +83,70 @@ fn generated_transactions_are_replayed_before_a_failure_is_shrunk() {
     assert!(text.contains("replay = [\n") && !text.contains("generate"), "{text}");
     let printed = run_command(dir, &format!("run {}", file.display()), 0);
     assert!(printed.contains("FAILED AS EXPECTED"), "{printed}");
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_bug_is_found_shrunk_and_then_known() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        write_node(dir, NODE);
+        let base = format!(
+            "format = 2\nname = 'base'\n\
+         [versions.buggy]\nbinary = './node'\nenv.TRIALNET = {:?}\n\
+         [network]\nchain = 'devnode'\nversion = 'buggy'\ngroups.validator.role = 'validator'\n",
+            exe()
+        );
+        let base = with_hang_guards(&base).replace("[invariants]", "[invariants]\nassertions = true");
+        fs::write(dir.join("base.toml"), &base).unwrap();
+        let mut others = list_features(dir);
+
+        // Runs of the base alone are no evidence.
+        fs::write(
+            dir.join("idle.toml"),
+            format!("{base}\n[explore]\nexclude = {others:?}\n"),
+        )
+        .unwrap();
+        run_command(dir, "explore idle.toml --candidates 1", 102);
+
+        append(&dir.join("idle.toml"), "known = ['no progress']\n");
+        assert!(run_command(dir, "explore idle.toml", 94).contains("not the ID of a signature"));
+
+        others.retain(|name| name != "restart");
+        append(&dir.join("base.toml"), &format!("\n[explore]\nexclude = {others:?}\n"));
+
+        let explore = "explore base.toml --dir results --seed 1 --candidates 1";
+        let printed = run_command(dir, explore, 100);
+        assert!(
+            printed.contains("safety/assertion: the home is new") && printed.contains("5 of 5 reruns"),
+            "{printed}"
+        );
+        let file = find_reproducer(dir);
+        assert_eq!(fs::read_to_string(&file).unwrap().matches("restart = ").count(), 1);
+        let printed = run_command(dir, &format!("run {}", file.display()), 0);
+        assert!(printed.contains("FAILED AS EXPECTED"), "{printed}");
+
+        append(&dir.join("results/results.jsonl"), "{\"incomplete");
+        append(
+            &dir.join("base.toml"),
+            &format!("known = [{:?}]\n", file.file_stem().unwrap()),
+        );
+        assert!(run_command(dir, explore, 0).contains("4 candidates: 2 passed, 2 failed"));
+
+        // A new binary may or may not have the bug.
+        let base = fs::read_to_string(dir.join("base.toml")).unwrap();
+        fs::write(dir.join("base.toml"), base.replace("known = ", "# known = ")).unwrap();
+        let resume = format!("{explore} --shrink-runs 0");
+        append(&dir.join("node"), "# rebuilt\n");
+        assert!(run_command(dir, &resume, 100).contains("3 candidates: 1 passed, 2 failed"));
+        write_node(dir, &NODE.replace("first=false", "first=true"));
+        assert!(run_command(dir, &resume, 0).contains("no longer occurs"));
+        assert!(!file.exists());
+
+        append(&dir.join("base.toml"), "[load]\nrate = 1\n");
+        assert!(run_command(dir, explore, 2).contains("another base"));
+    }
 }

@@ -61,37 +61,6 @@ fn a_node_cannot_erase_a_line_from_its_log() {
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_misspelled_flag_and_a_deleted_home_are_no_failures_of_the_chain() {
-    let dir = tempfile::tempdir().unwrap();
-    write_scenario(dir.path(), "", "");
-    let base = std::fs::read_to_string(dir.path().join("scenario/host.toml")).unwrap();
-    let typo = base.replace("[network]\n", "[network]\nargs = \"--no-such-flag\"\n");
-    std::fs::write(dir.path().join("scenario/typo.toml"), typo).unwrap();
-    let expect = |arguments: &str, code: i32, text: &str| {
-        let mut command = support::trialnet(dir.path());
-        let output = command.args(arguments.split(' ')).output().unwrap();
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(
-            output.status.code() == Some(code) && printed.contains(text),
-            "{printed}"
-        );
-    };
-    let up = |name: &str| format!("up scenario/{name}.toml --state net --owner {}", std::process::id());
-    expect(&up("host"), 0, "starting a new network");
-    expect("down host", 0, "the data is kept");
-
-    let home = dir.path().join("net/homes/validator-0/home");
-    std::fs::rename(&home, dir.path().join("backup")).unwrap();
-    expect(&up("host"), 96, "the home of validator-0 is missing");
-    std::fs::create_dir(&home).unwrap();
-    expect(&up("host"), 96, "is missing from the home of validator-0");
-
-    std::fs::rename(dir.path().join("backup"), &home).unwrap();
-    expect(&up("typo"), 96, "infra/exit-at-start");
-}
-
-#[test]
-#[ignore = "starts node processes"]
 fn the_descriptor_limit_of_a_node_is_not_blamed_on_the_host() {
     let dir = tempfile::tempdir().unwrap();
     write_scenario(dir.path(), "ulimit -n 12", "[[steps]]\nwait = \"1m\"\n");
@@ -137,5 +106,40 @@ fn a_full_file_system_is_named_in_the_first_line() {
                 .contains(&cause),
             "{output:?}"
         );
+    }
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_misspelled_flag_and_a_deleted_home_are_no_failures_of_the_chain() {
+        let dir = tempfile::tempdir().unwrap();
+        write_scenario(dir.path(), "", "");
+        let base = std::fs::read_to_string(dir.path().join("scenario/host.toml")).unwrap();
+        let typo = base.replace("[network]\n", "[network]\nargs = \"--no-such-flag\"\n");
+        std::fs::write(dir.path().join("scenario/typo.toml"), typo).unwrap();
+        let expect = |arguments: &str, code: i32, text: &str| {
+            let mut command = support::trialnet(dir.path());
+            let output = command.args(arguments.split(' ')).output().unwrap();
+            let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(
+                output.status.code() == Some(code) && printed.contains(text),
+                "{printed}"
+            );
+        };
+        let up = |name: &str| format!("up scenario/{name}.toml --state net --owner {}", std::process::id());
+        expect(&up("host"), 0, "starting a new network");
+        expect("down host", 0, "the data is kept");
+
+        let home = dir.path().join("net/homes/validator-0/home");
+        std::fs::rename(&home, dir.path().join("backup")).unwrap();
+        expect(&up("host"), 96, "the home of validator-0 is missing");
+        std::fs::create_dir(&home).unwrap();
+        expect(&up("host"), 96, "is missing from the home of validator-0");
+
+        std::fs::rename(dir.path().join("backup"), &home).unwrap();
+        expect(&up("typo"), 96, "infra/exit-at-start");
     }
 }

@@ -23,6 +23,7 @@ use rand::RngExt as _;
 use serde_json::json;
 use trialnet_model::definition::query::{BlockQuery, BuiltinClient, Operation, Queries, Query, Request};
 use trialnet_model::record::Event;
+use trialnet_model::verdict::Verdict;
 use trialnet_model::{BackendKind, Ms};
 use trialnet_report::layout;
 use trialnet_report::page;
@@ -200,8 +201,13 @@ fn corpus(target: &str, extension: &str) -> Vec<PathBuf> {
     paths
 }
 
-fn read_scenario(text: &[u8]) {
-    let Ok(text) = str::from_utf8(text) else { return };
+fn read_scenario(bytes: &[u8]) {
+    is_valid_scenario(&String::from_utf8_lossy(bytes));
+}
+
+/// Loads `text` for each backend, and checks that it can be rendered or has a diagnostic.
+fn is_valid_scenario(text: &str) -> bool {
+    let mut is_valid = false;
     for backend in [BackendKind::Local, BackendKind::Kubernetes] {
         let options = trialnet_scenario::Options {
             seed: Some(7),
@@ -210,13 +216,17 @@ fn read_scenario(text: &[u8]) {
         };
         match trialnet_scenario::load_all_text("broken.toml", text, &options) {
             // The runs of a matrix differ little, and there may be hundreds.
-            Ok(plans) => plans.iter().take(2).for_each(rendering::render),
+            Ok(plans) => {
+                plans.iter().take(2).for_each(rendering::render);
+                is_valid = true;
+            }
             Err(problems) => {
                 assert!(!problems.problems().is_empty(), "rejected without a diagnostic");
                 assert!(!problems.render(RenderStyle::PLAIN).is_empty());
             }
         }
     }
+    is_valid
 }
 
 #[test]
@@ -225,7 +235,10 @@ fn scenarios() {
         return;
     }
     corpus("scenarios", "toml");
-    feed_random_bytes(read_scenario);
+    feed_random_bytes(|bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        assert!(bytes.is_empty() || !is_valid_scenario(&text), "{text}");
+    });
     bolero::check!()
         .with_iterations(fuzz_iterations())
         .for_each(read_scenario);
@@ -242,13 +255,13 @@ fn run_dirs() {
     drop(RunDir::create(dir.path(), &plan, &text).unwrap());
     let read = AssertUnwindSafe(|records: &[u8]| {
         std::fs::write(dir.path().join(layout::RECORDS), records).unwrap();
-        let _unreadable = StoredRun::open(dir.path()).and_then(|run| run.judge()).is_ok();
         let _unreadable = page::page(dir.path()).is_ok();
+        StoredRun::open(dir.path()).and_then(|run| run.judge()).ok()
     });
-    feed_random_bytes(|records| read(records));
+    feed_random_bytes(|records| assert!(read(records).is_none_or(|report| report.verdict != Verdict::Passed)));
     bolero::check!()
         .with_iterations(fuzz_iterations())
-        .for_each(|records: &[u8]| read(records));
+        .for_each(|records: &[u8]| drop(read(records)));
 }
 
 /// A fake node that returns the same response to every request.
@@ -451,7 +464,7 @@ fn mutated_scenarios_never_panic() {
     corpus.extend(files("fixtures/invalid", "toml"));
     corpus.extend(files("scenarios", "toml"));
     assert!(corpus.len() > 100, "{}", corpus.len());
-    for seed in seeds(200, 4000) {
+    for seed in seeds(50, 4000) {
         let mut dice = SeededRng::new(seed);
         let file = dice.one_of(&corpus).unwrap();
         let text = mutate_bytes(&std::fs::read(file).unwrap(), &mut dice);

@@ -95,20 +95,24 @@ fn genesis_fields_have_the_addresses_of_the_run() {
     );
 }
 
-#[test]
-#[ignore = "starts node processes"]
-fn two_runs_with_one_seed_have_different_keys() {
-    let run = || {
-        let dir = tempfile::tempdir().unwrap();
-        let step = "run.command = ['sh', '-c', 'echo {{ nodes[0].keys.consensus.public }} > key']";
-        let text = with_hang_guards(&scenario("chain = 'devnode'", step));
-        fs::write(dir.path().join("keys.toml"), text).unwrap();
-        let arguments = ["run", "keys.toml", "--seed", "1", "--dir", "run"];
-        let output = support::trialnet(dir.path()).args(arguments).output().unwrap();
-        let printed = String::from_utf8_lossy(&output.stderr);
-        let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("{printed}"));
-        assert_verdict(&serde_json::from_slice(&report).unwrap(), Verdict::Passed, printed);
-        fs::read_to_string(dir.path().join("key")).unwrap()
-    };
-    assert_ne!(run(), run());
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn two_runs_with_one_seed_have_different_keys() {
+        let run = || {
+            let dir = tempfile::tempdir().unwrap();
+            let step = "run.command = ['sh', '-c', 'echo {{ nodes[0].keys.consensus.public }} > key']";
+            let text = with_hang_guards(&scenario("chain = 'devnode'", step));
+            fs::write(dir.path().join("keys.toml"), text).unwrap();
+            let arguments = ["run", "keys.toml", "--seed", "1", "--dir", "run"];
+            let output = support::trialnet(dir.path()).args(arguments).output().unwrap();
+            let printed = String::from_utf8_lossy(&output.stderr);
+            let report = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("{printed}"));
+            assert_verdict(&serde_json::from_slice(&report).unwrap(), Verdict::Passed, printed);
+            fs::read_to_string(dir.path().join("key")).unwrap()
+        };
+        assert_ne!(run(), run());
+    }
 }

@@ -329,45 +329,6 @@ fn sleep_randomly(rng: &mut ChaCha8Rng) {
 }
 
 #[test]
-#[ignore = "starts node processes"]
-fn sigkill_of_trialnet_with_active_faults_leaves_nothing() {
-    let mut trial = TestRun::start();
-    trial.wait_for_faults();
-    let sockets = trial.listening_sockets();
-    assert!(!sockets.is_empty());
-    trial.child.kill().unwrap();
-    assert_eq!(trial.child.wait().unwrap().signal(), Some(9));
-    trial.assert_no_leftovers(&sockets);
-    trial.assert_judgeable();
-}
-
-#[test]
-#[ignore = "starts node processes"]
-fn gc_cleans_up_after_sigkill_of_trialnet_and_its_supervisor() {
-    let mut trial = TestRun::start();
-    trial.wait_for_faults();
-    let (entry, sockets) = (trial.entry().unwrap(), trial.listening_sockets());
-    // Simulates a process of the run that has left its process group and so survives the local supervisor.
-    let mut escaped = Command::new("sleep")
-        .arg("300")
-        .env(trialnet_model::env::RUN, entry["run"].as_str().unwrap())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    trial.kill_with_supervisor(entry["supervisor"]["pid"].as_u64().unwrap());
-
-    let planned = trial.gc(&["--dry-run"]);
-    assert!(trial.run_dir().join("homes").exists(), "{planned}");
-    assert_eq!(escaped.try_wait().unwrap(), None, "{planned}");
-
-    let done = trial.gc(&[]);
-    assert_eq!(escaped.wait().unwrap().signal(), Some(9), "{done}");
-    trial.assert_no_leftovers(&sockets);
-    assert_eq!(trial.gc(&[]).trim(), "nothing to remove");
-}
-
-#[test]
 #[ignore = "starts node processes; slow"]
 fn gc_cleans_up_after_sigkill_of_both_at_random_moments() {
     let mut rng = rng();
@@ -495,12 +456,6 @@ fn interrupt_with(sent: nix::sys::signal::Signal) {
 
 #[test]
 #[ignore = "starts node processes"]
-fn sigint_interrupts_with_a_complete_run_directory() {
-    interrupt_with(nix::sys::signal::Signal::SIGINT);
-}
-
-#[test]
-#[ignore = "starts node processes"]
 fn sigterm_and_sighup_interrupt_with_a_complete_run_directory() {
     interrupt_with(nix::sys::signal::Signal::SIGTERM);
     interrupt_with(nix::sys::signal::Signal::SIGHUP);
@@ -592,4 +547,53 @@ fn a_third_signal_exits_and_leaves_cleanup_to_the_supervisor() {
     }
     trial.assert_no_leftovers(&sockets);
     trial.assert_judgeable();
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn sigkill_of_trialnet_with_active_faults_leaves_nothing() {
+        let mut trial = TestRun::start();
+        trial.wait_for_faults();
+        let sockets = trial.listening_sockets();
+        assert!(!sockets.is_empty());
+        trial.child.kill().unwrap();
+        assert_eq!(trial.child.wait().unwrap().signal(), Some(9));
+        trial.assert_no_leftovers(&sockets);
+        trial.assert_judgeable();
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn gc_cleans_up_after_sigkill_of_trialnet_and_its_supervisor() {
+        let mut trial = TestRun::start();
+        trial.wait_for_faults();
+        let (entry, sockets) = (trial.entry().unwrap(), trial.listening_sockets());
+        // Simulates a process of the run that has left its process group and so survives the local supervisor.
+        let mut escaped = Command::new("sleep")
+            .arg("300")
+            .env(trialnet_model::env::RUN, entry["run"].as_str().unwrap())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        trial.kill_with_supervisor(entry["supervisor"]["pid"].as_u64().unwrap());
+
+        let planned = trial.gc(&["--dry-run"]);
+        assert!(trial.run_dir().join("homes").exists(), "{planned}");
+        assert_eq!(escaped.try_wait().unwrap(), None, "{planned}");
+
+        let done = trial.gc(&[]);
+        assert_eq!(escaped.wait().unwrap().signal(), Some(9), "{done}");
+        trial.assert_no_leftovers(&sockets);
+        assert_eq!(trial.gc(&[]).trim(), "nothing to remove");
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn sigint_interrupts_with_a_complete_run_directory() {
+        interrupt_with(nix::sys::signal::Signal::SIGINT);
+    }
 }

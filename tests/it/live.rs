@@ -130,67 +130,6 @@ fn http_request(method: &str, url: &str, end: &str) -> String {
 }
 
 #[test]
-#[ignore = "starts node processes"]
-fn watch_follows_a_run_and_heals_its_fault() {
-    let mut run = Run::start(&[]);
-    let records = run.run_dir().join("records.jsonl");
-    block_until("the fault is active", || {
-        if run.child.try_wait().unwrap().is_some() {
-            run.assert_passed();
-            panic!("the run ended before its fault was verified");
-        }
-        let text = fs::read_to_string(&records).ok()?;
-        text.contains("\"state\":\"verified\"").then_some(())
-    });
-    let mut watching = trialnet(run.dir.path())
-        .args(["report", "run", "--serve"])
-        .spawn()
-        .unwrap();
-    let (url, _rest) = read_url(watching.stdout.take().unwrap());
-    let origin = url[..url.trim_end_matches('/').rfind('/').unwrap()].to_owned();
-    // The successful heal below proves that none of these requests healed the fault.
-    for (method, path) in [
-        ("GET", ""),
-        ("GET", "events"),
-        ("GET", "0123456789abcdef0123456789abcdef/"),
-        ("POST", "heal/asleep"),
-        ("POST", "/heal/asleep"),
-        ("POST", "0123456789abcdef0123456789abcdef/heal/asleep"),
-    ] {
-        let response = http_request(method, &format!("{origin}/{path}"), "");
-        assert!(
-            response.starts_with("HTTP/1.0 404") && response.ends_with("\r\n\r\n"),
-            "{method} /{path}: {response}"
-        );
-    }
-    let page = http_request("GET", &url, "");
-    assert!(
-        page.starts_with("HTTP/1.0 200") && page.contains(r#""progress":"live""#),
-        "{page}"
-    );
-    let events = http_request("GET", &format!("{url}events"), "event: change");
-    assert!(
-        events.contains("event: snapshot") && events.contains(r#""id":"asleep""#),
-        "{events}"
-    );
-    let heal = |fault: &str| http_request("POST", &format!("{url}heal/{fault}"), "");
-    let refused = heal("unknown");
-    assert!(
-        refused.ends_with(r#"{"Err":"fault \"unknown\" is not active; active faults: asleep"}"#),
-        "{refused}"
-    );
-    let healed = heal("asleep");
-    assert!(healed.ends_with(r#"{"Ok":null}"#), "{healed}");
-    run.assert_passed();
-    let Output { status, stderr, .. } = watching.wait_with_output().unwrap();
-    let output = String::from_utf8_lossy(&stderr);
-    assert!(
-        status.success() && output.contains("the run has finished: passed"),
-        "{status}: {output}"
-    );
-}
-
-#[test]
 #[ignore = "needs Chromium"]
 fn a_browser_follows_a_run_and_heals_after_confirmation() {
     let mut browser = Browser::start();
@@ -319,4 +258,69 @@ fn the_page_reconnects_after_a_lost_connection() {
     browser.wait_for("document.getElementById('lost') === null", "document.body.innerText");
     let then = browser.evaluate(height);
     browser.wait_for(&format!("{height} > {then}"), "document.body.innerText");
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn watch_follows_a_run_and_heals_its_fault() {
+        let mut run = Run::start(&[]);
+        let records = run.run_dir().join("records.jsonl");
+        block_until("the fault is active", || {
+            if run.child.try_wait().unwrap().is_some() {
+                run.assert_passed();
+                panic!("the run ended before its fault was verified");
+            }
+            let text = fs::read_to_string(&records).ok()?;
+            text.contains("\"state\":\"verified\"").then_some(())
+        });
+        let mut watching = trialnet(run.dir.path())
+            .args(["report", "run", "--serve"])
+            .spawn()
+            .unwrap();
+        let (url, _rest) = read_url(watching.stdout.take().unwrap());
+        let origin = url[..url.trim_end_matches('/').rfind('/').unwrap()].to_owned();
+        // The successful heal below proves that none of these requests healed the fault.
+        for (method, path) in [
+            ("GET", ""),
+            ("GET", "events"),
+            ("GET", "0123456789abcdef0123456789abcdef/"),
+            ("POST", "heal/asleep"),
+            ("POST", "/heal/asleep"),
+            ("POST", "0123456789abcdef0123456789abcdef/heal/asleep"),
+        ] {
+            let response = http_request(method, &format!("{origin}/{path}"), "");
+            assert!(
+                response.starts_with("HTTP/1.0 404") && response.ends_with("\r\n\r\n"),
+                "{method} /{path}: {response}"
+            );
+        }
+        let page = http_request("GET", &url, "");
+        assert!(
+            page.starts_with("HTTP/1.0 200") && page.contains(r#""progress":"live""#),
+            "{page}"
+        );
+        let events = http_request("GET", &format!("{url}events"), "event: change");
+        assert!(
+            events.contains("event: snapshot") && events.contains(r#""id":"asleep""#),
+            "{events}"
+        );
+        let heal = |fault: &str| http_request("POST", &format!("{url}heal/{fault}"), "");
+        let refused = heal("unknown");
+        assert!(
+            refused.ends_with(r#"{"Err":"fault \"unknown\" is not active; active faults: asleep"}"#),
+            "{refused}"
+        );
+        let healed = heal("asleep");
+        assert!(healed.ends_with(r#"{"Ok":null}"#), "{healed}");
+        run.assert_passed();
+        let Output { status, stderr, .. } = watching.wait_with_output().unwrap();
+        let output = String::from_utf8_lossy(&stderr);
+        assert!(
+            status.success() && output.contains("the run has finished: passed"),
+            "{status}: {output}"
+        );
+    }
 }

@@ -292,85 +292,6 @@ fn send_signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid.try_into().unwrap()), signal).unwrap();
 }
 
-#[tokio::test]
-#[ignore = "starts node processes"]
-async fn nodes_are_killed_stopped_paused_and_started() {
-    let mut net = Net::with_nodes(2).await;
-    let ops = net.local.ops();
-    assert_eq!(net.run_state(0).await, ExecutionState::Running);
-    assert_eq!(
-        code_of(ops.nodes.control("n-0", ProcessOp::Start).await),
-        "infra/node-running"
-    );
-
-    ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
-    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
-    assert_eq!(net.run_state(1).await, ExecutionState::Running);
-    let exited = net.wait_for_record("the exit", |record| match record {
-        Record::Node {
-            node,
-            event:
-                NodeEvent::Exited {
-                    signal,
-                    requested,
-                    generation,
-                    ..
-                },
-        } => Some((node, signal, requested, generation)),
-        _ => None,
-    });
-    assert_eq!(exited.await, ("n-0".to_owned(), Some(9), true, 1));
-    ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
-    assert_eq!(
-        code_of(ops.nodes.control("n-0", ProcessOp::Pause).await),
-        "infra/node-down"
-    );
-
-    // A restart reuses the address immediately and increments the generation.
-    ops.nodes.control("n-0", ProcessOp::Start).await.unwrap();
-    assert_eq!(
-        (net.run_state(0).await, net.generation(0).await),
-        (ExecutionState::Running, 2)
-    );
-    let address = ops.nodes.endpoint("n-0", "p2p").unwrap().address;
-    wait_until("the node accepts connections again", async || {
-        tokio::net::TcpStream::connect(address).await.is_ok()
-    })
-    .await;
-
-    ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
-    wait_until("the node is paused", async || {
-        net.run_state(0).await == ExecutionState::Paused
-    })
-    .await;
-    ops.nodes.control("n-0", ProcessOp::Resume).await.unwrap();
-    wait_until("the node is running", async || {
-        net.run_state(0).await == ExecutionState::Running
-    })
-    .await;
-
-    // `stop` resumes a paused node, so that it can exit gracefully.
-    ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
-    ops.nodes
-        .control(
-            "n-0",
-            ProcessOp::Stop(StopLimits::fixed(Ms(TIMEOUT.as_millis().try_into().unwrap())), None),
-        )
-        .await
-        .unwrap();
-    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
-    let log = net.log(0);
-    assert!(
-        log.contains("generation 1 ===") && log.contains("generation 2 ===\nended politely\n"),
-        "{log}"
-    );
-    assert_eq!(
-        code_of(ops.nodes.control("unknown", ProcessOp::Kill(None)).await),
-        "infra/io"
-    );
-    net.down().await;
-}
-
 /// Returns the arguments of a test node that listens on a free port.
 fn listen_args() -> Vec<String> {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
@@ -422,31 +343,6 @@ async fn a_node_starts_in_its_first_volume() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
-    let net = Net::with_nodes(0).await;
-    deploy_two_components(&net).await;
-    let ops = net.local.ops();
-    let data = net.path("run/homes/two/data");
-    std::fs::write(data.join("once"), "changed").unwrap();
-    std::fs::write(data.join("blocks"), "many").unwrap();
-    assert_eq!(
-        code_of(ops.volumes().unwrap().wipe("two", &[]).await),
-        "infra/node-running"
-    );
-    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
-    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
-    assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "changed");
-    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
-    ops.volumes().unwrap().wipe("two", &[]).await.unwrap();
-    assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
-    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
-    assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "fresh");
-    assert!(!data.join("blocks").exists());
-    net.down().await;
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
 async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
     let net = Net::with_nodes(0).await;
     deploy_two_components(&net).await;
@@ -476,62 +372,6 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
     assert_eq!(std::fs::read(&path).unwrap(), damaged, "corruption must be idempotent");
     assert_ne!(digests().await[0].sha256, before[0].sha256);
     net.down().await;
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
-async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
-    let args = BTreeMap::from([(0, vec!["--stubborn", "--escape"])]);
-    let net = Net::up(NetConfig {
-        nodes: 1,
-        args,
-        ..NetConfig::default()
-    })
-    .await;
-    wait_until("the escaped child", async || {
-        process_table::pids_of_run(&net.run).len() == 2
-    })
-    .await;
-    let address = net.local.endpoint("n-0", "p2p").unwrap().address;
-    wait_until("the node accepts connections", async || {
-        tokio::net::TcpStream::connect(address).await.is_ok()
-    })
-    .await;
-    let start = Instant::now();
-    let stopped = net
-        .local
-        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms(150)), None))
-        .await;
-    assert_eq!(stopped.unwrap_err().code().as_str(), "infra/stop-timeout");
-    assert!(start.elapsed() >= Duration::from_millis(150));
-    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
-    // This includes the child that left the process group and the session.
-    wait_until("no process", async || process_table::pids_of_run(&net.run).is_empty()).await;
-    net.down().await;
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
-async fn every_process_under_a_launcher_gets_the_grace_period() {
-    let net = Net::with_nodes(0).await;
-    net.local.apply(&[shell_node(LAUNCHER)]).await.unwrap();
-    let count = |text: &str| net.log(0).matches(text).count();
-    wait_until("the children", async || count("listening") == 2).await;
-    net.local
-        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
-        .await
-        .unwrap();
-    assert_eq!(count("closed"), 2, "stop");
-
-    net.local.control("n-0", ProcessOp::Start).await.unwrap();
-    wait_until("the children", async || count("listening") == 4).await;
-    let graceful = Teardown {
-        grace: Ms::secs(30),
-        keep_homes: false,
-    };
-    assert_eq!(net.local.destroy(graceful).await, [""; 0]);
-    assert_eq!(count("closed"), 4, "teardown");
-    assert_gone(&net.run, net.dir.path()).await;
 }
 
 #[tokio::test]
@@ -634,97 +474,6 @@ async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_killed_supervisor_leaves_nothing() {
-    let args = BTreeMap::from([(1, vec!["--stubborn", "--escape"])]);
-    let mut net = Net::up(NetConfig {
-        nodes: 3,
-        args,
-        ..NetConfig::default()
-    })
-    .await;
-    wait_until("the escaped child", async || {
-        process_table::pids_of_run(&net.run).len() == 4
-    })
-    .await;
-    net.local.control("n-2", ProcessOp::Pause).await.unwrap();
-    send_signal(net.entry().supervisor.pid, Signal::SIGKILL);
-    let observed = net.wait_for_error("infra/supervisor-exited").await;
-    assert!(observed.contains("SIGKILL"), "{observed}");
-    assert_gone(&net.run, net.dir.path()).await;
-    assert_eq!(
-        code_of(net.local.control("n-0", ProcessOp::Kill(None)).await),
-        "infra/supervisor-exited"
-    );
-    assert_eq!(code_of(net.local.renew_leases().await), "infra/supervisor-exited");
-    assert_eq!(net.run_state(0).await, ExecutionState::Gone);
-    net.down().await;
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
-async fn a_cut_blocks_open_and_new_connections_until_reverted() {
-    let net = Net::up(NetConfig {
-        nodes: 3,
-        links: vec![(0, 1), (1, 2)],
-        ..NetConfig::default()
-    })
-    .await;
-    wait_until("the nodes have exchanged bytes", async || {
-        let observed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
-        let has_traffic = |open: &BTreeMap<u16, u64>| open.values().any(|&bytes| bytes > 0);
-        observed
-            .iter()
-            .all(|link| link.first_byte.is_some() && link.open.as_ref().is_none_or(has_traffic))
-    })
-    .await;
-    net.cut(&[0]).await;
-    let before = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
-    let after = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
-    assert_eq!((before[0].first_byte, after[0].first_byte), (None, None));
-    net.wait_for_link(1).await;
-    if let (Some(cut_then), Some(cut_now)) = (&before[0].open, &after[0].open) {
-        // Only the node's own connection counts, not those of the probes.
-        assert_eq!(cut_now.len(), 1);
-        assert_eq!(cut_then, cut_now);
-        let then = before[1].open.as_ref().unwrap();
-        wait_until("bytes move on the other link", async || {
-            let now = net
-                .local
-                .probe_links(&net.links[1..], PROBE_TIMEOUT.into())
-                .await
-                .unwrap();
-            let now = now[0].open.as_ref().unwrap();
-            then.keys().eq(now.keys()) && then.values().lt(now.values())
-        })
-        .await;
-    }
-    net.set_links(&[], &[]).await.unwrap();
-    net.wait_for_link(0).await;
-    let healed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
-    if let (Some(cut), Some(healed)) = (&after[0].open, &healed[0].open) {
-        assert!(cut.keys().eq(healed.keys()), "the connection must survive the cut");
-        wait_until("traffic resumes on the healed link", async || {
-            net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap()[0]
-                .open
-                .as_ref()
-                .unwrap()
-                > cut
-        })
-        .await;
-    }
-    let unknown = LinkShape {
-        link: link(2, 0),
-        cut: true,
-        latency: Ms(0),
-        jitter: Ms(0),
-        drops: false,
-    };
-    assert_eq!(code_of(net.set_links(&[unknown], &[]).await), "infra/io");
-    net.down().await;
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
 async fn the_probe_measures_a_delay() {
     let net = Net::up(NetConfig {
         nodes: 2,
@@ -800,4 +549,259 @@ async fn faults_revert_when_the_lease_expires() {
     })
     .await;
     net.down().await;
+}
+
+mod gate {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn nodes_are_killed_stopped_paused_and_started() {
+        let mut net = Net::with_nodes(2).await;
+        let ops = net.local.ops();
+        assert_eq!(net.run_state(0).await, ExecutionState::Running);
+        assert_eq!(
+            code_of(ops.nodes.control("n-0", ProcessOp::Start).await),
+            "infra/node-running"
+        );
+
+        ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
+        assert_eq!(net.run_state(0).await, ExecutionState::Gone);
+        assert_eq!(net.run_state(1).await, ExecutionState::Running);
+        let exited = net.wait_for_record("the exit", |record| match record {
+            Record::Node {
+                node,
+                event:
+                    NodeEvent::Exited {
+                        signal,
+                        requested,
+                        generation,
+                        ..
+                    },
+            } => Some((node, signal, requested, generation)),
+            _ => None,
+        });
+        assert_eq!(exited.await, ("n-0".to_owned(), Some(9), true, 1));
+        ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
+        assert_eq!(
+            code_of(ops.nodes.control("n-0", ProcessOp::Pause).await),
+            "infra/node-down"
+        );
+
+        // A restart reuses the address immediately and increments the generation.
+        ops.nodes.control("n-0", ProcessOp::Start).await.unwrap();
+        assert_eq!(
+            (net.run_state(0).await, net.generation(0).await),
+            (ExecutionState::Running, 2)
+        );
+        let address = ops.nodes.endpoint("n-0", "p2p").unwrap().address;
+        wait_until("the node accepts connections again", async || {
+            tokio::net::TcpStream::connect(address).await.is_ok()
+        })
+        .await;
+
+        ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
+        wait_until("the node is paused", async || {
+            net.run_state(0).await == ExecutionState::Paused
+        })
+        .await;
+        ops.nodes.control("n-0", ProcessOp::Resume).await.unwrap();
+        wait_until("the node is running", async || {
+            net.run_state(0).await == ExecutionState::Running
+        })
+        .await;
+
+        // `stop` resumes a paused node, so that it can exit gracefully.
+        ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
+        ops.nodes
+            .control(
+                "n-0",
+                ProcessOp::Stop(StopLimits::fixed(Ms(TIMEOUT.as_millis().try_into().unwrap())), None),
+            )
+            .await
+            .unwrap();
+        assert_eq!(net.run_state(0).await, ExecutionState::Gone);
+        let log = net.log(0);
+        assert!(
+            log.contains("generation 1 ===") && log.contains("generation 2 ===\nended politely\n"),
+            "{log}"
+        );
+        assert_eq!(
+            code_of(ops.nodes.control("unknown", ProcessOp::Kill(None)).await),
+            "infra/io"
+        );
+        net.down().await;
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn a_node_that_ignores_sigterm_is_killed_after_the_grace_period() {
+        let args = BTreeMap::from([(0, vec!["--stubborn", "--escape"])]);
+        let net = Net::up(NetConfig {
+            nodes: 1,
+            args,
+            ..NetConfig::default()
+        })
+        .await;
+        wait_until("the escaped child", async || {
+            process_table::pids_of_run(&net.run).len() == 2
+        })
+        .await;
+        let address = net.local.endpoint("n-0", "p2p").unwrap().address;
+        wait_until("the node accepts connections", async || {
+            tokio::net::TcpStream::connect(address).await.is_ok()
+        })
+        .await;
+        let start = Instant::now();
+        let stopped = net
+            .local
+            .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms(150)), None))
+            .await;
+        assert_eq!(stopped.unwrap_err().code().as_str(), "infra/stop-timeout");
+        assert!(start.elapsed() >= Duration::from_millis(150));
+        assert_eq!(net.run_state(0).await, ExecutionState::Gone);
+        // This includes the child that left the process group and the session.
+        wait_until("no process", async || process_table::pids_of_run(&net.run).is_empty()).await;
+        net.down().await;
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn every_process_under_a_launcher_gets_the_grace_period() {
+        let net = Net::with_nodes(0).await;
+        net.local.apply(&[shell_node(LAUNCHER)]).await.unwrap();
+        let count = |text: &str| net.log(0).matches(text).count();
+        wait_until("the children", async || count("listening") == 2).await;
+        net.local
+            .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
+            .await
+            .unwrap();
+        assert_eq!(count("closed"), 2, "stop");
+
+        net.local.control("n-0", ProcessOp::Start).await.unwrap();
+        wait_until("the children", async || count("listening") == 4).await;
+        let graceful = Teardown {
+            grace: Ms::secs(30),
+            keep_homes: false,
+        };
+        assert_eq!(net.local.destroy(graceful).await, [""; 0]);
+        assert_eq!(count("closed"), 4, "teardown");
+        assert_gone(&net.run, net.dir.path()).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn a_cut_blocks_open_and_new_connections_until_reverted() {
+        let net = Net::up(NetConfig {
+            nodes: 3,
+            links: vec![(0, 1), (1, 2)],
+            ..NetConfig::default()
+        })
+        .await;
+        wait_until("the nodes have exchanged bytes", async || {
+            let observed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
+            let has_traffic = |open: &BTreeMap<u16, u64>| open.values().any(|&bytes| bytes > 0);
+            observed
+                .iter()
+                .all(|link| link.first_byte.is_some() && link.open.as_ref().is_none_or(has_traffic))
+        })
+        .await;
+        net.cut(&[0]).await;
+        let before = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
+        let after = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
+        assert_eq!((before[0].first_byte, after[0].first_byte), (None, None));
+        net.wait_for_link(1).await;
+        if let (Some(cut_then), Some(cut_now)) = (&before[0].open, &after[0].open) {
+            // Only the node's own connection counts, not those of the probes.
+            assert_eq!(cut_now.len(), 1);
+            assert_eq!(cut_then, cut_now);
+            let then = before[1].open.as_ref().unwrap();
+            wait_until("bytes move on the other link", async || {
+                let now = net
+                    .local
+                    .probe_links(&net.links[1..], PROBE_TIMEOUT.into())
+                    .await
+                    .unwrap();
+                let now = now[0].open.as_ref().unwrap();
+                then.keys().eq(now.keys()) && then.values().lt(now.values())
+            })
+            .await;
+        }
+        net.set_links(&[], &[]).await.unwrap();
+        net.wait_for_link(0).await;
+        let healed = net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap();
+        if let (Some(cut), Some(healed)) = (&after[0].open, &healed[0].open) {
+            assert!(cut.keys().eq(healed.keys()), "the connection must survive the cut");
+            wait_until("traffic resumes on the healed link", async || {
+                net.local.probe_links(&net.links, PROBE_TIMEOUT.into()).await.unwrap()[0]
+                    .open
+                    .as_ref()
+                    .unwrap()
+                    > cut
+            })
+            .await;
+        }
+        let unknown = LinkShape {
+            link: link(2, 0),
+            cut: true,
+            latency: Ms(0),
+            jitter: Ms(0),
+            drops: false,
+        };
+        assert_eq!(code_of(net.set_links(&[unknown], &[]).await), "infra/io");
+        net.down().await;
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn a_wipe_empties_the_volumes_of_a_node_that_is_down() {
+        let net = Net::with_nodes(0).await;
+        deploy_two_components(&net).await;
+        let ops = net.local.ops();
+        let data = net.path("run/homes/two/data");
+        std::fs::write(data.join("once"), "changed").unwrap();
+        std::fs::write(data.join("blocks"), "many").unwrap();
+        assert_eq!(
+            code_of(ops.volumes().unwrap().wipe("two", &[]).await),
+            "infra/node-running"
+        );
+        ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
+        ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+        assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "changed");
+        ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
+        ops.volumes().unwrap().wipe("two", &[]).await.unwrap();
+        assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
+        ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+        assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "fresh");
+        assert!(!data.join("blocks").exists());
+        net.down().await;
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn a_killed_supervisor_leaves_nothing() {
+        let args = BTreeMap::from([(1, vec!["--stubborn", "--escape"])]);
+        let mut net = Net::up(NetConfig {
+            nodes: 3,
+            args,
+            ..NetConfig::default()
+        })
+        .await;
+        wait_until("the escaped child", async || {
+            process_table::pids_of_run(&net.run).len() == 4
+        })
+        .await;
+        net.local.control("n-2", ProcessOp::Pause).await.unwrap();
+        send_signal(net.entry().supervisor.pid, Signal::SIGKILL);
+        let observed = net.wait_for_error("infra/supervisor-exited").await;
+        assert!(observed.contains("SIGKILL"), "{observed}");
+        assert_gone(&net.run, net.dir.path()).await;
+        assert_eq!(
+            code_of(net.local.control("n-0", ProcessOp::Kill(None)).await),
+            "infra/supervisor-exited"
+        );
+        assert_eq!(code_of(net.local.renew_leases().await), "infra/supervisor-exited");
+        assert_eq!(net.run_state(0).await, ExecutionState::Gone);
+        net.down().await;
+    }
 }

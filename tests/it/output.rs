@@ -104,20 +104,24 @@ fn a_description_stays_text() {
     assert_only_text(dir.path(), "plan a.toml");
 }
 
-#[test]
-#[ignore = "starts node processes"]
-fn the_output_of_services_and_commands_stays_text() {
-    let print = r"printf '::error::planted\n50%%\r::warning::planted ##[error]planted \033[2J\302\2332J\n'";
-    let dir = project(&format!(
-        "services.printer = {{ binary = 'sh', args = ['-c', '''{print}; exec sleep 600'''], ready.log = 'planted' }}\n\
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn the_output_of_services_and_commands_stays_text() {
+        let print = r"printf '::error::planted\n50%%\r::warning::planted ##[error]planted \033[2J\302\2332J\n'";
+        let dir = project(&format!(
+            "services.printer = {{ binary = 'sh', args = ['-c', '''{print}; exec sleep 600'''], ready.log = 'planted' }}\n\
          steps = [{{ run.command = ['sh', '-c', '''{print} >&2; false'''] }}]"
-    ));
-    for line in [
-        "run a.toml --dir run --verbose",
-        "logs run printer",
-        "judge run",
-        "judge run --json",
-    ] {
-        assert_only_text(dir.path(), line);
+        ));
+        for line in [
+            "run a.toml --dir run --verbose",
+            "logs run printer",
+            "judge run",
+            "judge run --json",
+        ] {
+            assert_only_text(dir.path(), line);
+        }
     }
 }

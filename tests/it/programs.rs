@@ -26,51 +26,6 @@ fn write_script(path: &Path, commands: &str) {
 }
 
 #[test]
-#[ignore = "needs CometBFT"]
-fn an_upgrade_is_proved_by_the_binary_that_runs() {
-    let dir = tempfile::tempdir().unwrap();
-    // A further byte makes another binary that reports the same version, as release 0.38.18 does.
-    let rebuilt = dir.path().join("rebuilt");
-    write_script(&rebuilt, "");
-    fs::write(
-        &rebuilt,
-        [fs::read(require_binary("cometbft-0.38.17")).unwrap(), vec![0]].concat(),
-    )
-    .unwrap();
-    write_script(&dir.path().join("stale"), "exec cometbft-0.38.17 \"$@\"");
-    let text = |binary| {
-        with_hang_guards(&format!(
-            "{COMETBFT}\nversion = '0.38.17'\n[versions.'0.38.18']\nbinary = '{binary}'\n[[steps]]\n\
-             upgrade = {{ to = '0.38.18', strategy = 'all-at-once' }}\n[[steps]]\nexpect.version.equals = '0.38.18'"
-        ))
-    };
-    run(dir.path(), &text("./rebuilt"), 0, "PASSED");
-    run(
-        dir.path(),
-        &text("./stale"),
-        100,
-        "the same checksum as at version 0.38.17",
-    );
-}
-
-#[test]
-#[ignore = "needs CometBFT"]
-fn the_binary_decides_which_keys_exist() {
-    require_binary("cometbft-0.38.26");
-    let dir = tempfile::tempdir().unwrap();
-    let text = |version, key| with_hang_guards(&format!("{COMETBFT}\nversion = '{version}'\nconfig.{key}\n{PROGRESS}"));
-    let newer = "consensus.block_time_tolerance = '30s'";
-    run(dir.path(), &text("0.38.26", newer), 0, "PASSED");
-    run(dir.path(), &text("0.38.17", newer), 96, "infra/config-key");
-    run(
-        dir.path(),
-        &text("0.38.17", "mempool.sise = 1"),
-        96,
-        "did you mean `mempool.size`?",
-    );
-}
-
-#[test]
 #[ignore = "starts node processes"]
 fn a_start_timeout_quotes_the_nodes_log() {
     let dir = tempfile::tempdir().unwrap();
@@ -95,4 +50,54 @@ fn a_chain_runs_with_its_operators_files_and_its_least_commission() {
                 [[steps]]\ntx.value = 'a=1'\n[[steps]]\nexpect.tx = { within = \"1m\" }";
     let overridden = "config.toml: rpc.laddr, statesync.enable, tx_index.indexer";
     run(dir.path(), &with_hang_guards(text), 0, overridden);
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs CometBFT"]
+    fn an_upgrade_is_proved_by_the_binary_that_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        // A further byte makes another binary that reports the same version, as release 0.38.18 does.
+        let rebuilt = dir.path().join("rebuilt");
+        write_script(&rebuilt, "");
+        fs::write(
+            &rebuilt,
+            [fs::read(require_binary("cometbft-0.38.17")).unwrap(), vec![0]].concat(),
+        )
+        .unwrap();
+        write_script(&dir.path().join("stale"), "exec cometbft-0.38.17 \"$@\"");
+        let text = |binary| {
+            with_hang_guards(&format!(
+                "{COMETBFT}\nversion = '0.38.17'\n[versions.'0.38.18']\nbinary = '{binary}'\n[[steps]]\n\
+             upgrade = {{ to = '0.38.18', strategy = 'all-at-once' }}\n[[steps]]\nexpect.version.equals = '0.38.18'"
+            ))
+        };
+        run(dir.path(), &text("./rebuilt"), 0, "PASSED");
+        run(
+            dir.path(),
+            &text("./stale"),
+            100,
+            "the same checksum as at version 0.38.17",
+        );
+    }
+
+    #[test]
+    #[ignore = "needs CometBFT"]
+    fn the_binary_decides_which_keys_exist() {
+        require_binary("cometbft-0.38.26");
+        let dir = tempfile::tempdir().unwrap();
+        let text =
+            |version, key| with_hang_guards(&format!("{COMETBFT}\nversion = '{version}'\nconfig.{key}\n{PROGRESS}"));
+        let newer = "consensus.block_time_tolerance = '30s'";
+        run(dir.path(), &text("0.38.26", newer), 0, "PASSED");
+        run(dir.path(), &text("0.38.17", newer), 96, "infra/config-key");
+        run(
+            dir.path(),
+            &text("0.38.17", "mempool.sise = 1"),
+            96,
+            "did you mean `mempool.size`?",
+        );
+    }
 }

@@ -11,7 +11,7 @@ use trialnet_model::{Action, BackendKind, Keys, Kubernetes, Plan, Repeat, Resour
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
 use trialnet_testutil::sample;
 
-use crate::support::{is_full_suite, load_file, seed};
+use crate::support::{load_file, one_in, seed};
 
 fn load(name: &str, text: &str, seed: Option<u64>) -> Result<Plan, Diagnostics> {
     let options = Options {
@@ -402,8 +402,7 @@ fn malformed_files_never_cause_a_panic() {
     for path in files("fixtures/valid") {
         let text = fs::read_to_string(&path).unwrap();
         let lines: Vec<&str> = text.lines().collect();
-        let step = if is_full_suite() { 1 } else { 5 };
-        for index in (0..lines.len()).step_by(step) {
+        for index in one_in(25, 0..lines.len()) {
             let mut without = lines.clone();
             without.remove(index);
             for text in [without.join("\n"), lines[..index].join("\n")] {

@@ -162,12 +162,6 @@ pub(crate) fn assert_no_leak(trialnet: fn(&Path) -> Command, backend: &str) {
     assert_eq!(project.leaks(), []);
 }
 
-#[test]
-#[ignore = "starts node processes"]
-fn no_command_writes_or_prints_a_planted_secret() {
-    assert_no_leak(support::trialnet, "local");
-}
-
 /// A scenario whose secrets reach no file of a node.
 const SAVING: &str = r#"
 params.token = { env = "DEPLOY_TOKEN" }
@@ -359,4 +353,14 @@ fn a_parameter_is_masked_if_it_gives_a_mnemonic_or_has_a_password() {
     assert!(plan.contains("<secret:HEAD> <secret:TAIL>"), "{plan}");
     assert!(plan.contains("http://me:<secret:params.urls.part1>@b"), "{plan}");
     assert!(!plan.contains("sausage") && !plan.contains(URL_PASSWORD), "{plan}");
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn no_command_writes_or_prints_a_planted_secret() {
+        assert_no_leak(support::trialnet, "local");
+    }
 }

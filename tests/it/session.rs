@@ -148,83 +148,6 @@ fn faults(status: &Value) -> Vec<&str> {
 
 #[test]
 #[ignore = "starts node processes"]
-fn a_session_is_controlled_from_several_processes() {
-    let sandbox = Sandbox::new();
-    let dir = sandbox.up("bench");
-    // A network is ready at its first block, which needs only two thirds of the links and validators.
-    let status = sandbox.wait_for_status("bench", |status| {
-        let mut validators = (0..4).map(|index| node(status, &format!("validator-{index}")));
-        validators.all(|node| node["peers"] == 3 && node["height"].as_u64() > Some(0))
-    });
-    for index in 0..4 {
-        assert_eq!(
-            node(&status, &format!("validator-{index}"))["state"],
-            "running",
-            "{status:#}"
-        );
-    }
-    assert_eq!(node(&status, "late-0")["state"], "not-started");
-    assert!(sandbox.run_ok(&["ps"]).contains("bench"));
-    assert_eq!(sandbox.run_ok(&["gc"]).trim(), "nothing to remove");
-
-    let partition =
-        r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3", "late-0"]] }"#;
-    let text = sandbox.run_ok(&["inject", "bench", partition]);
-    assert!(text.contains("partition-1 active, verified"), "{text}");
-    let text = sandbox.run_ok(&["inject", "kill = { nodes = [\"validator-3\"] }", "--id", "dead"]);
-    assert!(
-        text.contains("dead active, verified") && text.contains("RPC port closed"),
-        "{text}"
-    );
-    let status = sandbox.status("bench");
-    assert_eq!(faults(&status), ["partition-1", "dead"]);
-    assert_eq!(node(&status, "validator-3")["state"], "down");
-
-    let text = sandbox.run_ok(&["heal", "partition-1"]);
-    assert!(text.contains("healed partition-1"), "{text}");
-    let text = sandbox.run_ok(&["inject", "bandwidth = { rate = \"1mbit\" }"]);
-    assert!(text.contains("bandwidth-1 passed"), "{text}");
-    let text = sandbox.run_ok(&["heal", "bandwidth-1"]);
-    assert!(text.contains("healed bandwidth-1"), "{text}");
-    let text = sandbox.run_ok(&["inject", "start = { nodes = [\"validator-3\"] }"]);
-    assert!(text.contains("dead revert"), "{text}");
-    let status = sandbox.status("bench");
-    assert!(faults(&status).is_empty(), "{status:#}");
-    assert_eq!(node(&status, "validator-3")["state"], "running");
-    sandbox.run_ok(&["inject", "start = { nodes = [\"late\"] }"]);
-    assert_eq!(node(&sandbox.status("bench"), "late-0")["state"], "running");
-    for step in [
-        r#"tx = { value = "a=1" }"#,
-        r#"expect.tx = { of = "tx-1", within = "90s" }"#,
-        r#"expect.peers = { at_least = 1, within = "90s" }"#,
-    ] {
-        sandbox.run_ok(&["inject", step]);
-    }
-    assert!(sandbox.run_ok(&["env"]).contains("export TRIALNET_RPC_LATE_0=http://"));
-    let (code, text) = sandbox.trialnet(&["exec", "late-0", "--", "/bin/sh", "-c", "pwd; exit 7"]);
-    assert!(code == Some(7) && text.contains("late-0"), "{text}");
-
-    let text = sandbox.run_ok(&["logs", "validator-3", "--tail", "3"]);
-    assert_eq!(text.lines().count(), 3, "{text}");
-    assert!(
-        sandbox
-            .run_ok(&["logs", "validator-3.devnode"])
-            .contains("generation 2"),
-        "{text}"
-    );
-
-    let text = sandbox.run_ok(&["down"]);
-    assert!(text.contains("PASSED") && text.contains("replay.toml"), "{text}");
-    sandbox.run_ok(&["judge", dir.to_str().unwrap()]);
-    sandbox.run_ok(&["validate", dir.join("replay.toml").to_str().unwrap()]);
-    sandbox.wait_for_cleanup();
-    assert!(dir.join("records.jsonl").exists() && dir.join("logs/validator-0.devnode.log").exists());
-    let (code, text) = sandbox.trialnet(&["status"]);
-    assert_eq!(code, Some(2), "{text}");
-}
-
-#[test]
-#[ignore = "starts node processes"]
 fn inject_fails_for_an_old_log_line_and_for_a_failed_background_step() {
     let sandbox = Sandbox::new();
     sandbox.up("lines");
@@ -253,41 +176,6 @@ fn inject_fails_for_an_old_log_line_and_for_a_failed_background_step() {
         Some(100)
     );
     assert_eq!(sandbox.trialnet(&["down"]).0, Some(100));
-}
-
-#[test]
-#[ignore = "starts node processes"]
-fn a_failed_run_is_held_after_its_command_has_injected_a_fault() {
-    let sandbox = Sandbox::new();
-    let steps = format!(
-        "[[steps]]\nrun.command = ['{}', 'inject', 'kill.nodes = [\"validator-0\"]']\n\
-         [[steps]]\nrun.command = ['/bin/sh', '-c', 'exit 1']\n",
-        env!("CARGO_BIN_EXE_trialnet")
-    );
-    let file = sandbox.path().join("held.toml");
-    fs::write(&file, support::with_hang_guards(&(scenario("held") + &steps))).unwrap();
-    let dir = sandbox.path().join("run");
-    let (code, text) = sandbox.trialnet(&[
-        "run",
-        file.to_str().unwrap(),
-        "--hold",
-        "on-failure",
-        "--dir",
-        dir.to_str().unwrap(),
-    ]);
-    assert!(code == Some(100) && text.contains("trialnet exec"), "{text}");
-    assert!(dir.join("junit.xml").exists());
-    // The replayed command sends the fault again.
-    assert!(!fs::read_to_string(dir.join("replay.toml")).unwrap().contains("kill-1"));
-    let status = sandbox.status("held");
-    assert_eq!(
-        (status["state"].as_str(), faults(&status)),
-        (Some("held"), vec!["kill-1"])
-    );
-    assert_eq!(node(&status, "validator-0")["state"], "down");
-    assert_eq!(sandbox.trialnet(&["inject", "wait = \"1s\""]).0, Some(100));
-    assert_eq!(sandbox.trialnet(&["down"]).0, Some(100));
-    sandbox.wait_for_cleanup();
 }
 
 #[test]
@@ -567,4 +455,120 @@ fn a_network_outlasts_its_sessions_at_a_fixed_address() {
     let (code, text) = sandbox.trialnet(&up);
     assert!(code == Some(94) && text.contains("the validator set is"), "{text}");
     assert_eq!(sandbox.leftovers(), [format!("{}/homes", paths[1])]);
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_session_is_controlled_from_several_processes() {
+        let sandbox = Sandbox::new();
+        let dir = sandbox.up("bench");
+        // A network is ready at its first block, which needs only two thirds of the links and validators.
+        let status = sandbox.wait_for_status("bench", |status| {
+            let mut validators = (0..4).map(|index| node(status, &format!("validator-{index}")));
+            validators.all(|node| node["peers"] == 3 && node["height"].as_u64() > Some(0))
+        });
+        for index in 0..4 {
+            assert_eq!(
+                node(&status, &format!("validator-{index}"))["state"],
+                "running",
+                "{status:#}"
+            );
+        }
+        assert_eq!(node(&status, "late-0")["state"], "not-started");
+        assert!(sandbox.run_ok(&["ps"]).contains("bench"));
+        assert_eq!(sandbox.run_ok(&["gc"]).trim(), "nothing to remove");
+
+        let partition =
+            r#"partition = { sides = [["validator-0"], ["validator-1", "validator-2", "validator-3", "late-0"]] }"#;
+        let text = sandbox.run_ok(&["inject", "bench", partition]);
+        assert!(text.contains("partition-1 active, verified"), "{text}");
+        let text = sandbox.run_ok(&["inject", "kill = { nodes = [\"validator-3\"] }", "--id", "dead"]);
+        assert!(
+            text.contains("dead active, verified") && text.contains("RPC port closed"),
+            "{text}"
+        );
+        let status = sandbox.status("bench");
+        assert_eq!(faults(&status), ["partition-1", "dead"]);
+        assert_eq!(node(&status, "validator-3")["state"], "down");
+
+        let text = sandbox.run_ok(&["heal", "partition-1"]);
+        assert!(text.contains("healed partition-1"), "{text}");
+        let text = sandbox.run_ok(&["inject", "bandwidth = { rate = \"1mbit\" }"]);
+        assert!(text.contains("bandwidth-1 passed"), "{text}");
+        let text = sandbox.run_ok(&["heal", "bandwidth-1"]);
+        assert!(text.contains("healed bandwidth-1"), "{text}");
+        let text = sandbox.run_ok(&["inject", "start = { nodes = [\"validator-3\"] }"]);
+        assert!(text.contains("dead revert"), "{text}");
+        let status = sandbox.status("bench");
+        assert!(faults(&status).is_empty(), "{status:#}");
+        assert_eq!(node(&status, "validator-3")["state"], "running");
+        sandbox.run_ok(&["inject", "start = { nodes = [\"late\"] }"]);
+        assert_eq!(node(&sandbox.status("bench"), "late-0")["state"], "running");
+        for step in [
+            r#"tx = { value = "a=1" }"#,
+            r#"expect.tx = { of = "tx-1", within = "90s" }"#,
+            r#"expect.peers = { at_least = 1, within = "90s" }"#,
+        ] {
+            sandbox.run_ok(&["inject", step]);
+        }
+        assert!(sandbox.run_ok(&["env"]).contains("export TRIALNET_RPC_LATE_0=http://"));
+        let (code, text) = sandbox.trialnet(&["exec", "late-0", "--", "/bin/sh", "-c", "pwd; exit 7"]);
+        assert!(code == Some(7) && text.contains("late-0"), "{text}");
+
+        let text = sandbox.run_ok(&["logs", "validator-3", "--tail", "3"]);
+        assert_eq!(text.lines().count(), 3, "{text}");
+        assert!(
+            sandbox
+                .run_ok(&["logs", "validator-3.devnode"])
+                .contains("generation 2"),
+            "{text}"
+        );
+
+        let text = sandbox.run_ok(&["down"]);
+        assert!(text.contains("PASSED") && text.contains("replay.toml"), "{text}");
+        sandbox.run_ok(&["judge", dir.to_str().unwrap()]);
+        sandbox.run_ok(&["validate", dir.join("replay.toml").to_str().unwrap()]);
+        sandbox.wait_for_cleanup();
+        assert!(dir.join("records.jsonl").exists() && dir.join("logs/validator-0.devnode.log").exists());
+        let (code, text) = sandbox.trialnet(&["status"]);
+        assert_eq!(code, Some(2), "{text}");
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_failed_run_is_held_after_its_command_has_injected_a_fault() {
+        let sandbox = Sandbox::new();
+        let steps = format!(
+            "[[steps]]\nrun.command = ['{}', 'inject', 'kill.nodes = [\"validator-0\"]']\n\
+         [[steps]]\nrun.command = ['/bin/sh', '-c', 'exit 1']\n",
+            env!("CARGO_BIN_EXE_trialnet")
+        );
+        let file = sandbox.path().join("held.toml");
+        fs::write(&file, support::with_hang_guards(&(scenario("held") + &steps))).unwrap();
+        let dir = sandbox.path().join("run");
+        let (code, text) = sandbox.trialnet(&[
+            "run",
+            file.to_str().unwrap(),
+            "--hold",
+            "on-failure",
+            "--dir",
+            dir.to_str().unwrap(),
+        ]);
+        assert!(code == Some(100) && text.contains("trialnet exec"), "{text}");
+        assert!(dir.join("junit.xml").exists());
+        // The replayed command sends the fault again.
+        assert!(!fs::read_to_string(dir.join("replay.toml")).unwrap().contains("kill-1"));
+        let status = sandbox.status("held");
+        assert_eq!(
+            (status["state"].as_str(), faults(&status)),
+            (Some("held"), vec!["kill-1"])
+        );
+        assert_eq!(node(&status, "validator-0")["state"], "down");
+        assert_eq!(sandbox.trialnet(&["inject", "wait = \"1s\""]).0, Some(100));
+        assert_eq!(sandbox.trialnet(&["down"]).0, Some(100));
+        sandbox.wait_for_cleanup();
+    }
 }

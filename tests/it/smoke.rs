@@ -54,14 +54,6 @@ fn the_quickstart_passes() {
 
 #[test]
 #[ignore = "needs chain binaries"]
-fn cometbft_is_upgraded_under_load() {
-    require_binary("cometbft-0.38.17");
-    require_binary("cometbft-0.38.26");
-    assert_passes(include_str!("../../scenarios/upgrades/cometbft-rolling.toml"));
-}
-
-#[test]
-#[ignore = "needs chain binaries"]
 fn geth_commits_transfers_over_slow_links() {
     require_binary("geth-1.13.15");
     assert_passes(include_str!("../../scenarios/ethereum-clique/transfers.toml"));
@@ -69,23 +61,9 @@ fn geth_commits_transfers_over_slow_links() {
 
 #[test]
 #[ignore = "needs chain binaries"]
-fn a_cosmos_sdk_chain_is_upgraded_through_governance() {
-    require_binary("wasmd-0.55.1");
-    require_binary("wasmd-0.60.11");
-    assert_passes(include_str!("../../scenarios/upgrades/wasmd-plan.toml"));
-}
-
-#[test]
-#[ignore = "needs chain binaries"]
 fn a_custom_chain_halts_while_it_is_paused() {
     require_binary("geth-1.13.15");
     assert_passes(include_str!("../../scenarios/own-chain/geth-dev.toml"));
-}
-
-#[test]
-#[ignore = "needs Python"]
-fn a_custom_chain_is_set_up_between_its_running_nodes() {
-    assert_passes(include_str!("../../scenarios/own-chain/setup.toml"));
 }
 
 #[test]
@@ -123,34 +101,60 @@ fn one_twin_does_not_fork_cometbft_and_leaves_evidence() {
     assert_passes(include_str!("../../scenarios/cometbft/twin.toml"));
 }
 
-#[test]
-#[ignore = "needs chain binaries"]
-fn two_twins_fork_cometbft() {
-    require_binary("cometbft-0.38.17");
-    let scenario = include_str!("../../scenarios/expected-failures/cometbft-twins-fork.toml");
-    let report = run_to_verdict(scenario, Verdict::SafetyViolated);
-    let fork = report
-        .findings
-        .iter()
-        .find(|finding| finding.code == "safety/fork")
-        .unwrap();
-    assert!(
-        fork.expected.contains(", parent ") && fork.observed.contains(", parent "),
-        "{fork:?}"
-    );
-}
+mod gate {
+    use super::*;
 
-#[test]
-#[ignore = "starts the local supervisor, and needs a host with a network address"]
-fn services_that_listen_on_all_addresses_are_not_started() {
-    let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("fork.toml"), "format = 2\nextends = 'cita-cloud'").unwrap();
-    for chain in ["cita-cloud", "cita-cloud-raft", "./fork.toml"] {
-        let scenario = format!("network = {{ chain = '{chain}', validators = 4 }}");
-        fs::write(dir.path().join("a.toml"), scenario).unwrap();
-        let output = support::trialnet(dir.path()).args(["run", "a.toml"]).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
-        assert_eq!(output.status.code(), Some(96), "{text}");
-        assert!(text.contains("infra/exposed"), "{text}");
+    #[test]
+    #[ignore = "starts the local supervisor, and needs a host with a network address"]
+    fn services_that_listen_on_all_addresses_are_not_started() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("fork.toml"), "format = 2\nextends = 'cita-cloud'").unwrap();
+        for chain in ["cita-cloud", "cita-cloud-raft", "./fork.toml"] {
+            let scenario = format!("network = {{ chain = '{chain}', validators = 4 }}");
+            fs::write(dir.path().join("a.toml"), scenario).unwrap();
+            let output = support::trialnet(dir.path()).args(["run", "a.toml"]).output().unwrap();
+            let text = String::from_utf8_lossy(&output.stderr) + String::from_utf8_lossy(&output.stdout);
+            assert_eq!(output.status.code(), Some(96), "{text}");
+            assert!(text.contains("infra/exposed"), "{text}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs chain binaries"]
+    fn cometbft_is_upgraded_under_load() {
+        require_binary("cometbft-0.38.17");
+        require_binary("cometbft-0.38.26");
+        assert_passes(include_str!("../../scenarios/upgrades/cometbft-rolling.toml"));
+    }
+
+    #[test]
+    #[ignore = "needs chain binaries"]
+    fn a_cosmos_sdk_chain_is_upgraded_through_governance() {
+        require_binary("wasmd-0.55.1");
+        require_binary("wasmd-0.60.11");
+        assert_passes(include_str!("../../scenarios/upgrades/wasmd-plan.toml"));
+    }
+
+    #[test]
+    #[ignore = "needs Python"]
+    fn a_custom_chain_is_set_up_between_its_running_nodes() {
+        assert_passes(include_str!("../../scenarios/own-chain/setup.toml"));
+    }
+
+    #[test]
+    #[ignore = "needs chain binaries"]
+    fn two_twins_fork_cometbft() {
+        require_binary("cometbft-0.38.17");
+        let scenario = include_str!("../../scenarios/expected-failures/cometbft-twins-fork.toml");
+        let report = run_to_verdict(scenario, Verdict::SafetyViolated);
+        let fork = report
+            .findings
+            .iter()
+            .find(|finding| finding.code == "safety/fork")
+            .unwrap();
+        assert!(
+            fork.expected.contains(", parent ") && fork.observed.contains(", parent "),
+            "{fork:?}"
+        );
     }
 }

@@ -168,21 +168,6 @@ fn a_kill_at_the_end_of_a_session_is_reported_and_not_blamed_on_the_chain() {
 
 #[test]
 #[ignore = "starts node processes; needs python3"]
-fn a_kill_before_data_is_saved_is_reported_and_not_blamed_on_the_chain() {
-    let project = Project::new();
-    let steps = "[[steps]]\nexpect.height = { at_least = 10, within = \"1m\" }\n";
-    project.write_flushing_node(9999, Some("1s"), &format!("network.data.save = 'saved.tar'\n{steps}"));
-    assert!(project.expect("run node.toml", 0).contains(KILLED_AFTER_A_SECOND));
-    project.write_flushing_node(9999, Some("1s"), &format!("network.data.from = 'saved.tar'\n{steps}"));
-    assert!(
-        project
-            .expect("run node.toml", 0)
-            .contains("the previous run killed it")
-    );
-}
-
-#[test]
-#[ignore = "starts node processes; needs python3"]
 fn the_nodes_of_a_killed_session_flush_before_the_next_one_starts() {
     let project = Project::new();
     project.write_flushing_node(4, None, "");
@@ -223,45 +208,6 @@ fn a_killed_run_that_always_keeps_its_data_lets_its_nodes_flush() {
 }
 
 #[test]
-#[ignore = "starts node processes; needs python3"]
-fn a_state_directory_keeps_its_genesis_and_its_accounts() {
-    let project = Project::new();
-    let rest = r#"
-        params.wallet = { env = "WALLET", secret = true }
-        network.accounts.alice = { mnemonic = "{{ params.wallet }}", balance = "1" }
-        network.chain.genesis = "genesis.txt"
-        network.chain.files."genesis.txt" = "{{ accounts[0].address }} {{ nodes | length }}"
-    "#;
-    let up = |words: &str, exit_code| {
-        let mut command = project.command("up node.toml --state data --restart");
-        capture(command.env("WALLET", words), exit_code)
-    };
-    let words = "legal winner thank year wave sausage worth useful legal winner thank yellow";
-    project.write_flushing_node(0, None, rest);
-    up(words, 0);
-    let genesis = project.read("data/homes/validator-0/home/genesis.txt");
-
-    let printed = up(&("abandon ".repeat(11) + "about"), 94);
-    assert!(printed.contains("`alice` has another mnemonic"), "{printed}");
-
-    project.write_flushing_node(
-        0,
-        None,
-        &format!("{rest}network.groups.late = {{ count = 1, role = 'full' }}"),
-    );
-    // The toy nodes do not agree on their blocks, so only the files matter.
-    drop(
-        project
-            .command("up node.toml --state data --restart")
-            .env("WALLET", words)
-            .output(),
-    );
-    for node in ["validator-0", "late-0"] {
-        assert_eq!(project.read(&format!("data/homes/{node}/home/genesis.txt")), genesis);
-    }
-}
-
-#[test]
 #[ignore = "starts node processes"]
 fn a_run_continues_the_state_that_an_earlier_run_of_its_suite_has_saved() {
     let project = Project::new();
@@ -272,28 +218,6 @@ fn a_run_continues_the_state_that_an_earlier_run_of_its_suite_has_saved() {
     }
     project.expect("run suite/a.toml", 0);
     project.expect("run suite", 0);
-}
-
-#[test]
-#[ignore = "starts node processes"]
-fn a_session_outlasts_a_typo_and_a_shell_outlasts_a_restart() {
-    let project = Project::new();
-    project.write("dev.toml", &with_hang_guards(DEVNODE));
-    project.expect("up dev.toml", 0);
-    let status: Value = serde_json::from_str(&project.expect("status --json", 0)).unwrap();
-    project.expect("up dev.toml --restart", 0);
-    for (arguments, exit_code) in [
-        ("status", 0),
-        ("env", 0),
-        ("inject --id smoke run='./tpyo.sh'", 2),
-        ("inject expect.rpc={command='tpyo',equals='1'}", 2),
-        ("inject --id smoke run='true'", 0),
-        ("down", 0),
-    ] {
-        let mut command = project.command(arguments);
-        command.env("TRIALNET_CONTROL", status["control"].as_str().unwrap());
-        capture(&mut command, exit_code);
-    }
 }
 
 #[test]
@@ -371,4 +295,84 @@ fn a_process_behind_a_filter_can_log_while_it_shuts_down() {
             .read("run/logs/piped.service.log")
             .contains("closing\nflushed\n")
     );
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes; needs python3"]
+    fn a_kill_before_data_is_saved_is_reported_and_not_blamed_on_the_chain() {
+        let project = Project::new();
+        let steps = "[[steps]]\nexpect.height = { at_least = 10, within = \"1m\" }\n";
+        project.write_flushing_node(9999, Some("1s"), &format!("network.data.save = 'saved.tar'\n{steps}"));
+        assert!(project.expect("run node.toml", 0).contains(KILLED_AFTER_A_SECOND));
+        project.write_flushing_node(9999, Some("1s"), &format!("network.data.from = 'saved.tar'\n{steps}"));
+        assert!(
+            project
+                .expect("run node.toml", 0)
+                .contains("the previous run killed it")
+        );
+    }
+
+    #[test]
+    #[ignore = "starts node processes; needs python3"]
+    fn a_state_directory_keeps_its_genesis_and_its_accounts() {
+        let project = Project::new();
+        let rest = r#"
+        params.wallet = { env = "WALLET", secret = true }
+        network.accounts.alice = { mnemonic = "{{ params.wallet }}", balance = "1" }
+        network.chain.genesis = "genesis.txt"
+        network.chain.files."genesis.txt" = "{{ accounts[0].address }} {{ nodes | length }}"
+    "#;
+        let up = |words: &str, exit_code| {
+            let mut command = project.command("up node.toml --state data --restart");
+            capture(command.env("WALLET", words), exit_code)
+        };
+        let words = "legal winner thank year wave sausage worth useful legal winner thank yellow";
+        project.write_flushing_node(0, None, rest);
+        up(words, 0);
+        let genesis = project.read("data/homes/validator-0/home/genesis.txt");
+
+        let printed = up(&("abandon ".repeat(11) + "about"), 94);
+        assert!(printed.contains("`alice` has another mnemonic"), "{printed}");
+
+        project.write_flushing_node(
+            0,
+            None,
+            &format!("{rest}network.groups.late = {{ count = 1, role = 'full' }}"),
+        );
+        // The toy nodes do not agree on their blocks, so only the files matter.
+        drop(
+            project
+                .command("up node.toml --state data --restart")
+                .env("WALLET", words)
+                .output(),
+        );
+        for node in ["validator-0", "late-0"] {
+            assert_eq!(project.read(&format!("data/homes/{node}/home/genesis.txt")), genesis);
+        }
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_session_outlasts_a_typo_and_a_shell_outlasts_a_restart() {
+        let project = Project::new();
+        project.write("dev.toml", &with_hang_guards(DEVNODE));
+        project.expect("up dev.toml", 0);
+        let status: Value = serde_json::from_str(&project.expect("status --json", 0)).unwrap();
+        project.expect("up dev.toml --restart", 0);
+        for (arguments, exit_code) in [
+            ("status", 0),
+            ("env", 0),
+            ("inject --id smoke run='./tpyo.sh'", 2),
+            ("inject expect.rpc={command='tpyo',equals='1'}", 2),
+            ("inject --id smoke run='true'", 0),
+            ("down", 0),
+        ] {
+            let mut command = project.command(arguments);
+            command.env("TRIALNET_CONTROL", status["control"].as_str().unwrap());
+            capture(&mut command, exit_code);
+        }
+    }
 }

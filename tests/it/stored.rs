@@ -156,66 +156,6 @@ fn continuation() -> String {
 }
 
 #[test]
-#[ignore = "starts node processes"]
-fn the_networks_of_earlier_releases_continue() {
-    for release in RELEASES {
-        let project = unpack(release);
-        let before = read_tree(&project.path("state.tar"));
-        project.write("next.toml", &continuation());
-        // A node below its saved height would fail the run.
-        project.expect("run next.toml", 0);
-        assert!(read_tree(&project.path("state.tar")) == before);
-    }
-    // The first release had no state directories.
-    for release in &RELEASES[1..] {
-        let project = unpack(release);
-        project.write("session.toml", &with_hang_guards(&project.read("session.toml")));
-        assert!(
-            project
-                .expect("up session.toml --state session", 0)
-                .contains("continuing the network")
-        );
-        project.expect("down", 0);
-        let manifest: Value = serde_json::from_str(&project.read("session/homes/state.json")).unwrap();
-        assert_eq!(manifest["format"], STORED_FORMAT);
-        assert!(manifest["heights"]["validator-0"].as_u64() > Some(12));
-    }
-}
-
-#[test]
-#[ignore = "starts node processes"]
-fn the_explorations_of_earlier_releases_resume() {
-    for release in RELEASES {
-        let project = unpack(release);
-        let before = project.read("exploration/results.jsonl");
-        // An exploration of format 3 has the checksum of this script, and would check its failure again with another.
-        let script = "#!/bin/sh\nif [ -e started ]; then echo \"panic: the home is not new\"; exit 2; fi\n\
-                      touch started\nexec trialnet \"$@\"\n";
-        project.write("buggy-node", script);
-        fs::os::unix::fs::symlink(support::exe(), project.path("trialnet")).unwrap();
-        fs::set_permissions(project.path("buggy-node"), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let listed = project.expect("explore base.toml --list", 0);
-        let features = Vec::from_iter(listed.lines().filter_map(|line| line.split_whitespace().nth(1)));
-        project.write(
-            "base.toml",
-            &format!("{}[explore]\nexclude = {features:?}\n", project.read("base.toml")),
-        );
-
-        // The stored failure still fails the exploration.
-        let printed = project.expect("explore base.toml --dir exploration --candidates 1 --jobs 1", 100);
-        let failed = if release == "d2439e77" { 2 } else { 1 };
-        let resumed = format!("resuming after {} candidates: 1 passed, {failed} failed", failed + 1);
-        assert!(printed.contains(&resumed), "{printed}");
-        assert!(printed.contains("reproduced in 5 of 5 reruns"), "{printed}");
-        let after = project.read("exploration/results.jsonl");
-        assert!(
-            after.starts_with(&format!("{before}{{\"format\":{STORED_FORMAT}}}\n{{")),
-            "{after}"
-        );
-    }
-}
-
-#[test]
 fn a_later_format_is_refused_by_name_and_left_untouched() {
     for (file, directory, command) in [
         ("save/plan.json", "save", "judge save"),
@@ -293,4 +233,68 @@ fn a_run_that_fills_its_disk_can_be_judged_and_has_its_report() {
     assert!(project.read("run/report.html").trim_end().ends_with("</html>"));
     assert!(project.read("run/records.jsonl").ends_with("\"end\"}\n"));
     assert!(project.expect("judge run", 96).contains("infra/disk-full"));
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn the_networks_of_earlier_releases_continue() {
+        for release in RELEASES {
+            let project = unpack(release);
+            let before = read_tree(&project.path("state.tar"));
+            project.write("next.toml", &continuation());
+            // A node below its saved height would fail the run.
+            project.expect("run next.toml", 0);
+            assert!(read_tree(&project.path("state.tar")) == before);
+        }
+        // The first release had no state directories.
+        for release in &RELEASES[1..] {
+            let project = unpack(release);
+            project.write("session.toml", &with_hang_guards(&project.read("session.toml")));
+            assert!(
+                project
+                    .expect("up session.toml --state session", 0)
+                    .contains("continuing the network")
+            );
+            project.expect("down", 0);
+            let manifest: Value = serde_json::from_str(&project.read("session/homes/state.json")).unwrap();
+            assert_eq!(manifest["format"], STORED_FORMAT);
+            assert!(manifest["heights"]["validator-0"].as_u64() > Some(12));
+        }
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn the_explorations_of_earlier_releases_resume() {
+        for release in RELEASES {
+            let project = unpack(release);
+            let before = project.read("exploration/results.jsonl");
+            // An exploration of format 3 has the checksum of this script, and would check its failure again with another.
+            let script = "#!/bin/sh\nif [ -e started ]; then echo \"panic: the home is not new\"; exit 2; fi\n\
+                      touch started\nexec trialnet \"$@\"\n";
+            project.write("buggy-node", script);
+            fs::os::unix::fs::symlink(support::exe(), project.path("trialnet")).unwrap();
+            fs::set_permissions(project.path("buggy-node"), std::fs::Permissions::from_mode(0o755)).unwrap();
+            let listed = project.expect("explore base.toml --list", 0);
+            let features = Vec::from_iter(listed.lines().filter_map(|line| line.split_whitespace().nth(1)));
+            project.write(
+                "base.toml",
+                &format!("{}[explore]\nexclude = {features:?}\n", project.read("base.toml")),
+            );
+
+            // The stored failure still fails the exploration.
+            let printed = project.expect("explore base.toml --dir exploration --candidates 1 --jobs 1", 100);
+            let failed = if release == "d2439e77" { 2 } else { 1 };
+            let resumed = format!("resuming after {} candidates: 1 passed, {failed} failed", failed + 1);
+            assert!(printed.contains(&resumed), "{printed}");
+            assert!(printed.contains("reproduced in 5 of 5 reruns"), "{printed}");
+            let after = project.read("exploration/results.jsonl");
+            assert!(
+                after.starts_with(&format!("{before}{{\"format\":{STORED_FORMAT}}}\n{{")),
+                "{after}"
+            );
+        }
+    }
 }

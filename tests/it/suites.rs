@@ -153,55 +153,6 @@ fn with_link(archive: &[u8], name: &str, target: &Path) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "starts node processes"]
-fn saved_states_and_data_directories_are_only_data() {
-    let dir = suite("chain = 'devnode'");
-    let (dir, steps) = (dir.path(), "steps = [{ expect.progress.blocks = 1 }]");
-    let bystander = dir.join("bystander");
-    fs::write(&bystander, "kept").unwrap();
-    let permissions = bystander.metadata().unwrap().permissions();
-
-    let in_node =
-        |script: &str| format!("steps = [{{ run = {{ node = 'validator-0', command = ['sh', '-c', '{script}'] }} }}]");
-    let link = in_node("mkdir v1 && echo one >v1/bin && ln -s $PWD/v1 data/current");
-    run(dir, "save", &format!("network.data.save = 'state.tar'\n{link}"), 0);
-    let read = in_node("grep one data/current/bin");
-    run(dir, "load", &format!("network.data.from = 'state.tar'\n{read}"), 0);
-    let manifest = trialnet_state::Manifest::read(&dir.join("state.tar")).unwrap();
-    let (_, last_hash) = manifest.hashes.blocks.last().unwrap();
-    assert!(
-        fs::read_to_string(dir.join("load/plan.json"))
-            .unwrap()
-            .contains(last_hash)
-    );
-    let link = in_node("ln -s /etc data/out");
-    let printed = run(dir, "unsaved", &format!("network.data.save = 'other.tar'\n{link}"), 96);
-    assert!(
-        printed.contains("`data/out`") && !dir.join("other.tar").exists(),
-        "{printed}"
-    );
-
-    let state = fs::read(dir.join("state.tar")).unwrap();
-    for (name, shown) in [
-        ("validator-0.tar", "`validator-0.tar`"),
-        ("extra", "`extra`"),
-        ("validator-0.tar/.trialnet-files/unpacked", "`.trialnet-files/unpacked`"),
-        ("validator-0.tar/config", "`config`"),
-    ] {
-        fs::write(dir.join("bad.tar"), with_link(&state, name, &bystander)).unwrap();
-        let printed = run(dir, "bad", &format!("network.data.from = 'bad.tar'\n{steps}"), 94);
-        assert!(printed.contains(shown), "{printed}");
-    }
-    fs::create_dir(dir.join("snapshot")).unwrap();
-    std::os::unix::fs::symlink(&bystander, dir.join("snapshot/stolen")).unwrap();
-    let group = format!("network.groups.validator.data.from = './snapshot'\n{steps}");
-    assert!(run(dir, "bad", &group, 94).contains("`stolen`"));
-
-    assert_eq!(fs::read_to_string(&bystander).unwrap(), "kept");
-    assert_eq!(bystander.metadata().unwrap().permissions(), permissions);
-}
-
-#[test]
 #[ignore = "needs CometBFT and tmkms"]
 fn the_signing_state_of_tmkms_survives_a_kill() {
     require_binary("tmkms-0.15.0");
@@ -247,4 +198,58 @@ fn a_launcher_switches_the_binary_in_a_supervised_upgrade() {
     };
     run(dir.path(), "switches", &text("./launcher"), 0);
     run(dir.path(), "stays", &text("wasmd-0.55.1"), 100);
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn saved_states_and_data_directories_are_only_data() {
+        let dir = suite("chain = 'devnode'");
+        let (dir, steps) = (dir.path(), "steps = [{ expect.progress.blocks = 1 }]");
+        let bystander = dir.join("bystander");
+        fs::write(&bystander, "kept").unwrap();
+        let permissions = bystander.metadata().unwrap().permissions();
+
+        let in_node = |script: &str| {
+            format!("steps = [{{ run = {{ node = 'validator-0', command = ['sh', '-c', '{script}'] }} }}]")
+        };
+        let link = in_node("mkdir v1 && echo one >v1/bin && ln -s $PWD/v1 data/current");
+        run(dir, "save", &format!("network.data.save = 'state.tar'\n{link}"), 0);
+        let read = in_node("grep one data/current/bin");
+        run(dir, "load", &format!("network.data.from = 'state.tar'\n{read}"), 0);
+        let manifest = trialnet_state::Manifest::read(&dir.join("state.tar")).unwrap();
+        let (_, last_hash) = manifest.hashes.blocks.last().unwrap();
+        assert!(
+            fs::read_to_string(dir.join("load/plan.json"))
+                .unwrap()
+                .contains(last_hash)
+        );
+        let link = in_node("ln -s /etc data/out");
+        let printed = run(dir, "unsaved", &format!("network.data.save = 'other.tar'\n{link}"), 96);
+        assert!(
+            printed.contains("`data/out`") && !dir.join("other.tar").exists(),
+            "{printed}"
+        );
+
+        let state = fs::read(dir.join("state.tar")).unwrap();
+        for (name, shown) in [
+            ("validator-0.tar", "`validator-0.tar`"),
+            ("extra", "`extra`"),
+            ("validator-0.tar/.trialnet-files/unpacked", "`.trialnet-files/unpacked`"),
+            ("validator-0.tar/config", "`config`"),
+        ] {
+            fs::write(dir.join("bad.tar"), with_link(&state, name, &bystander)).unwrap();
+            let printed = run(dir, "bad", &format!("network.data.from = 'bad.tar'\n{steps}"), 94);
+            assert!(printed.contains(shown), "{printed}");
+        }
+        fs::create_dir(dir.join("snapshot")).unwrap();
+        std::os::unix::fs::symlink(&bystander, dir.join("snapshot/stolen")).unwrap();
+        let group = format!("network.groups.validator.data.from = './snapshot'\n{steps}");
+        assert!(run(dir, "bad", &group, 94).contains("`stolen`"));
+
+        assert_eq!(fs::read_to_string(&bystander).unwrap(), "kept");
+        assert_eq!(bystander.metadata().unwrap().permissions(), permissions);
+    }
 }

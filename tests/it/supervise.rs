@@ -329,67 +329,6 @@ struct Exit {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_process_is_started_killed_paused_and_stopped() {
-    let dir = tempfile::tempdir().unwrap();
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let mut supervisor = Supervisor::start(dir.path(), spec(dir.path(), &["--listen", &address.to_string()]));
-    let mut client = supervisor.connect(0).await;
-    let (number, generation, pid) = client.expect_started().await;
-    assert_eq!((number, generation), (1, 1));
-    assert_eq!(client.state().await, (Some(pid), 1, ExecutionState::Running));
-    assert_eq!(client.error_code(SupervisorRequest::Start).await, "infra/node-running");
-    assert_eq!(
-        client.error_code(SupervisorRequest::Wipe(Vec::new())).await,
-        "infra/node-running"
-    );
-    let is_reachable = async || TcpStream::connect(address).await.is_ok();
-    wait_until("the node listens", is_reachable).await;
-
-    client.request_ok(SupervisorRequest::Pause).await;
-    client.wait_for_state(ExecutionState::Paused).await;
-    client.request_ok(SupervisorRequest::Resume).await;
-    client.wait_for_state(ExecutionState::Running).await;
-
-    client.request_ok(SupervisorRequest::Kill).await;
-    let exit = client.expect_exited().await;
-    assert_eq!((exit.number, exit.status, exit.requested), (2, (None, Some(9)), true));
-    assert_eq!(
-        (client.state().await, supervisor.process_count()),
-        ((Some(pid), 1, ExecutionState::Gone), 0)
-    );
-    assert!(!is_reachable().await);
-    client.request_ok(SupervisorRequest::Kill).await;
-    for request in [SupervisorRequest::Pause, SupervisorRequest::Resume] {
-        assert_eq!(client.error_code(request).await, "infra/node-down");
-    }
-
-    // `Stop` resumes a paused process, so that it can exit gracefully.
-    client.request_ok(SupervisorRequest::Start).await;
-    assert_eq!(client.expect_started().await.1, 2);
-    wait_until("the node listens again", is_reachable).await;
-    client.request_ok(SupervisorRequest::Pause).await;
-    client.wait_for_state(ExecutionState::Paused).await;
-    client
-        .request_ok(SupervisorRequest::Stop(StopLimits::fixed(Ms::secs(60))))
-        .await;
-    let exit = client.expect_exited().await;
-    assert_eq!(
-        (exit.generation, exit.status, exit.requested),
-        (2, (Some(0), None), true)
-    );
-    wait_until("the shutdown message is in the log", async || {
-        supervisor.log()
-            == "=== trialnet: node test, generation 1 ===\n=== trialnet: node test, generation 2 ===\nended politely\n"
-    })
-    .await;
-
-    // With its process stopped, the supervisor exits immediately.
-    supervisor.signal(Signal::SIGTERM);
-    assert_eq!(supervisor.wait_for_exit().await.code(), Some(0));
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
 async fn signals_reach_children_that_left_the_process_group() {
     let dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
@@ -500,64 +439,6 @@ async fn an_exit_is_replayed_with_its_log_tail_and_causes_no_restart() {
 
 #[tokio::test]
 #[ignore = "starts node processes"]
-async fn a_crash_exits_the_supervisor_and_the_next_one_restores_its_state() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut supervisor = Supervisor::start(dir.path(), shell_spec(dir.path(), "printf unfinished; exec sleep 1000"));
-    let mut client = supervisor.connect(0).await;
-    client.expect_started().await;
-    wait_until("the script's output", async || supervisor.log().ends_with("unfinished")).await;
-    client.request_ok(SupervisorRequest::Crash).await;
-    let exit = client.expect_exited().await;
-    assert_eq!((exit.number, exit.status, exit.requested), (2, (None, Some(9)), true));
-    assert!(client.receive().await.is_none(), "the connection is still open");
-    assert_eq!(supervisor.wait_for_exit().await.code(), Some(137));
-
-    // The kubelet restarts the container, and the process starts with the next generation.
-    let spec = supervisor.spec.clone();
-    let mut supervisor = Supervisor::start(dir.path(), spec.clone());
-    let mut client = supervisor.connect(2).await;
-    let (number, generation, pid) = client.expect_started().await;
-    assert_eq!((number, generation), (3, 2));
-
-    // The container is killed: the exit was not requested, and its status is unknown.
-    supervisor.signal(Signal::SIGKILL);
-    assert_eq!(supervisor.wait_for_exit().await.signal(), Some(9));
-    wait_until("the process has exited", async || supervisor.process_count() == 0).await;
-    let mut supervisor = Supervisor::start(dir.path(), spec.clone());
-    let mut client = supervisor.connect(3).await;
-    let exit = client.expect_exited().await;
-    assert_eq!(
-        (exit.number, exit.generation, exit.status, exit.requested),
-        (4, 2, (None, None), false)
-    );
-    let (number, generation, next) = client.expect_started().await;
-    assert_eq!((number, generation), (5, 3));
-    assert_ne!(pid, next);
-
-    // A killed process stays down in the next container, even if this container also crashes.
-    client.request_ok(SupervisorRequest::Kill).await;
-    client.request_ok(SupervisorRequest::Crash).await;
-    assert_eq!(supervisor.wait_for_exit().await.code(), Some(137));
-    let supervisor = Supervisor::start(dir.path(), spec);
-    let mut client = supervisor.connect(6).await;
-    assert_eq!((client.last_event, client.state().await.1), (6, 3));
-    assert_eq!(
-        (client.state().await.2, supervisor.process_count()),
-        (ExecutionState::Gone, 0)
-    );
-    client.request_ok(SupervisorRequest::Start).await;
-    assert_eq!(client.expect_started().await.1, 4);
-    wait_until("all generations are in the log", async || {
-        supervisor
-            .log()
-            .contains("generation 1 ===\nunfinished=== trialnet: node test, generation 2 ===\n")
-            && supervisor.log().ends_with("unfinished")
-    })
-    .await;
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
 async fn pod_termination_stops_the_process_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let script = "trap 'echo bye; exit 3' TERM; echo up; while true; do sleep 0.02; done";
@@ -583,92 +464,6 @@ async fn a_process_without_autostart_waits_for_a_start_request() {
     assert_eq!(client.state().await, (None, 0, ExecutionState::Gone));
     client.request_ok(SupervisorRequest::Start).await;
     assert_eq!(client.expect_started().await.1, 1);
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
-async fn the_control_port_requires_the_token_and_limits_line_length() {
-    let dir = tempfile::tempdir().unwrap();
-    let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
-    let mut client = supervisor.connect(0).await;
-    client.expect_started().await;
-    let call = |request| serde_json::json!({ "version": VERSION, "id": 0, "request": request });
-    let hello = |token: &str| call(serde_json::json!({ "Hello": { "after": 0, "token": token } }));
-    let kill = format!("{}\n", call("Kill".into()));
-    for request in [
-        kill.clone(),
-        format!("{}\n{kill}", hello("")),
-        // The node can read the digest in the spec.
-        format!("{}\n{kill}", hello(&supervisor.spec.token_digest)),
-        format!("what\n{kill}"),
-        "x".repeat(64 << 10),
-    ] {
-        let mut stream = TcpStream::connect(("127.0.0.1", supervisor.spec.control))
-            .await
-            .unwrap();
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut lines = BufReader::new(stream).lines();
-        let mut next = async || {
-            tokio::time::timeout(TIMEOUT, lines.next_line())
-                .await
-                .unwrap()
-                .unwrap_or_default()
-        };
-        let line = next().await.unwrap();
-        assert!(line.contains("infra/supervisor-refused"), "{line}");
-        assert_eq!(next().await, None);
-    }
-    assert_eq!(client.state().await.2, ExecutionState::Running);
-}
-
-#[tokio::test]
-#[ignore = "starts node processes"]
-async fn a_cut_survives_a_container_restart_but_not_lease_expiry() {
-    let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let port = free_port();
-    let mut target = self::spec(target_dir.path(), &["--listen", &format!("127.0.0.1:{port}")]);
-    target.node = "n-1".to_owned();
-    let _target = Supervisor::start(target_dir.path(), target);
-    let (link, spec) = linked_spec(source_dir.path(), port);
-    let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
-    let mut client = supervisor.connect(0).await;
-    wait_until("bytes over a new connection", async || {
-        client.probe_link(&link, Ms(200)).await.first_byte.is_some()
-    })
-    .await;
-    let cut = vec![shape(&link, true, Ms(0))];
-    client.request_ok(SupervisorRequest::Shape(cut.clone())).await;
-
-    // The container dies, and the next one gets no request to cut the link.
-    supervisor.signal(Signal::SIGKILL);
-    supervisor.wait_for_exit().await;
-    let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
-    let mut client = supervisor.connect(0).await;
-    assert_eq!(client.probe_link(&link, Ms(500)).await.first_byte, None);
-
-    // A healed cut is not restored.
-    client.request_ok(SupervisorRequest::Shape(Vec::new())).await;
-    supervisor.signal(Signal::SIGKILL);
-    supervisor.wait_for_exit().await;
-    let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
-    let mut client = supervisor.connect(0).await;
-    wait_until("bytes after the heal", async || {
-        client.probe_link(&link, Ms(200)).await.first_byte.is_some()
-    })
-    .await;
-
-    // A restored cut is reverted when the next container's lease expires.
-    client.request_ok(SupervisorRequest::Shape(cut)).await;
-    supervisor.signal(Signal::SIGKILL);
-    supervisor.wait_for_exit().await;
-    let brief = Spec { lease: Ms(300), ..spec };
-    let supervisor = Supervisor::start(source_dir.path(), brief);
-    let mut client = supervisor.connect(0).await;
-    assert_eq!(client.next_error().await.code(), InfraCode::LeaseLost);
-    wait_until("bytes after the lease", async || {
-        client.probe_link(&link, Ms(200)).await.first_byte.is_some()
-    })
-    .await;
 }
 
 fn shape(link: &LinkId, cut: bool, latency: Ms) -> LinkShape {
@@ -788,4 +583,214 @@ async fn requests_are_served_during_a_slow_probe() {
     other.request_ok(SupervisorRequest::Kill).await;
     // The prober is not one of the node's processes, so it survives the kill.
     assert_eq!(other.state().await.2, ExecutionState::Gone);
+}
+
+mod gate {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn a_process_is_started_killed_paused_and_stopped() {
+        let dir = tempfile::tempdir().unwrap();
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        let mut supervisor = Supervisor::start(dir.path(), spec(dir.path(), &["--listen", &address.to_string()]));
+        let mut client = supervisor.connect(0).await;
+        let (number, generation, pid) = client.expect_started().await;
+        assert_eq!((number, generation), (1, 1));
+        assert_eq!(client.state().await, (Some(pid), 1, ExecutionState::Running));
+        assert_eq!(client.error_code(SupervisorRequest::Start).await, "infra/node-running");
+        assert_eq!(
+            client.error_code(SupervisorRequest::Wipe(Vec::new())).await,
+            "infra/node-running"
+        );
+        let is_reachable = async || TcpStream::connect(address).await.is_ok();
+        wait_until("the node listens", is_reachable).await;
+
+        client.request_ok(SupervisorRequest::Pause).await;
+        client.wait_for_state(ExecutionState::Paused).await;
+        client.request_ok(SupervisorRequest::Resume).await;
+        client.wait_for_state(ExecutionState::Running).await;
+
+        client.request_ok(SupervisorRequest::Kill).await;
+        let exit = client.expect_exited().await;
+        assert_eq!((exit.number, exit.status, exit.requested), (2, (None, Some(9)), true));
+        assert_eq!(
+            (client.state().await, supervisor.process_count()),
+            ((Some(pid), 1, ExecutionState::Gone), 0)
+        );
+        assert!(!is_reachable().await);
+        client.request_ok(SupervisorRequest::Kill).await;
+        for request in [SupervisorRequest::Pause, SupervisorRequest::Resume] {
+            assert_eq!(client.error_code(request).await, "infra/node-down");
+        }
+
+        // `Stop` resumes a paused process, so that it can exit gracefully.
+        client.request_ok(SupervisorRequest::Start).await;
+        assert_eq!(client.expect_started().await.1, 2);
+        wait_until("the node listens again", is_reachable).await;
+        client.request_ok(SupervisorRequest::Pause).await;
+        client.wait_for_state(ExecutionState::Paused).await;
+        client
+            .request_ok(SupervisorRequest::Stop(StopLimits::fixed(Ms::secs(60))))
+            .await;
+        let exit = client.expect_exited().await;
+        assert_eq!(
+            (exit.generation, exit.status, exit.requested),
+            (2, (Some(0), None), true)
+        );
+        wait_until("the shutdown message is in the log", async || {
+        supervisor.log()
+            == "=== trialnet: node test, generation 1 ===\n=== trialnet: node test, generation 2 ===\nended politely\n"
+    })
+    .await;
+
+        // With its process stopped, the supervisor exits immediately.
+        supervisor.signal(Signal::SIGTERM);
+        assert_eq!(supervisor.wait_for_exit().await.code(), Some(0));
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn a_crash_exits_the_supervisor_and_the_next_one_restores_its_state() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut supervisor =
+            Supervisor::start(dir.path(), shell_spec(dir.path(), "printf unfinished; exec sleep 1000"));
+        let mut client = supervisor.connect(0).await;
+        client.expect_started().await;
+        wait_until("the script's output", async || supervisor.log().ends_with("unfinished")).await;
+        client.request_ok(SupervisorRequest::Crash).await;
+        let exit = client.expect_exited().await;
+        assert_eq!((exit.number, exit.status, exit.requested), (2, (None, Some(9)), true));
+        assert!(client.receive().await.is_none(), "the connection is still open");
+        assert_eq!(supervisor.wait_for_exit().await.code(), Some(137));
+
+        // The kubelet restarts the container, and the process starts with the next generation.
+        let spec = supervisor.spec.clone();
+        let mut supervisor = Supervisor::start(dir.path(), spec.clone());
+        let mut client = supervisor.connect(2).await;
+        let (number, generation, pid) = client.expect_started().await;
+        assert_eq!((number, generation), (3, 2));
+
+        // The container is killed: the exit was not requested, and its status is unknown.
+        supervisor.signal(Signal::SIGKILL);
+        assert_eq!(supervisor.wait_for_exit().await.signal(), Some(9));
+        wait_until("the process has exited", async || supervisor.process_count() == 0).await;
+        let mut supervisor = Supervisor::start(dir.path(), spec.clone());
+        let mut client = supervisor.connect(3).await;
+        let exit = client.expect_exited().await;
+        assert_eq!(
+            (exit.number, exit.generation, exit.status, exit.requested),
+            (4, 2, (None, None), false)
+        );
+        let (number, generation, next) = client.expect_started().await;
+        assert_eq!((number, generation), (5, 3));
+        assert_ne!(pid, next);
+
+        // A killed process stays down in the next container, even if this container also crashes.
+        client.request_ok(SupervisorRequest::Kill).await;
+        client.request_ok(SupervisorRequest::Crash).await;
+        assert_eq!(supervisor.wait_for_exit().await.code(), Some(137));
+        let supervisor = Supervisor::start(dir.path(), spec);
+        let mut client = supervisor.connect(6).await;
+        assert_eq!((client.last_event, client.state().await.1), (6, 3));
+        assert_eq!(
+            (client.state().await.2, supervisor.process_count()),
+            (ExecutionState::Gone, 0)
+        );
+        client.request_ok(SupervisorRequest::Start).await;
+        assert_eq!(client.expect_started().await.1, 4);
+        wait_until("all generations are in the log", async || {
+            supervisor
+                .log()
+                .contains("generation 1 ===\nunfinished=== trialnet: node test, generation 2 ===\n")
+                && supervisor.log().ends_with("unfinished")
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn the_control_port_requires_the_token_and_limits_line_length() {
+        let dir = tempfile::tempdir().unwrap();
+        let supervisor = Supervisor::start(dir.path(), spec(dir.path(), &[]));
+        let mut client = supervisor.connect(0).await;
+        client.expect_started().await;
+        let call = |request| serde_json::json!({ "version": VERSION, "id": 0, "request": request });
+        let hello = |token: &str| call(serde_json::json!({ "Hello": { "after": 0, "token": token } }));
+        let kill = format!("{}\n", call("Kill".into()));
+        for request in [
+            kill.clone(),
+            format!("{}\n{kill}", hello("")),
+            // The node can read the digest in the spec.
+            format!("{}\n{kill}", hello(&supervisor.spec.token_digest)),
+            format!("what\n{kill}"),
+            "x".repeat(64 << 10),
+        ] {
+            let mut stream = TcpStream::connect(("127.0.0.1", supervisor.spec.control))
+                .await
+                .unwrap();
+            stream.write_all(request.as_bytes()).await.unwrap();
+            let mut lines = BufReader::new(stream).lines();
+            let mut next = async || {
+                tokio::time::timeout(TIMEOUT, lines.next_line())
+                    .await
+                    .unwrap()
+                    .unwrap_or_default()
+            };
+            let line = next().await.unwrap();
+            assert!(line.contains("infra/supervisor-refused"), "{line}");
+            assert_eq!(next().await, None);
+        }
+        assert_eq!(client.state().await.2, ExecutionState::Running);
+    }
+
+    #[tokio::test]
+    #[ignore = "starts node processes"]
+    async fn a_cut_survives_a_container_restart_but_not_lease_expiry() {
+        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let port = free_port();
+        let mut target = self::spec(target_dir.path(), &["--listen", &format!("127.0.0.1:{port}")]);
+        target.node = "n-1".to_owned();
+        let _target = Supervisor::start(target_dir.path(), target);
+        let (link, spec) = linked_spec(source_dir.path(), port);
+        let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
+        let mut client = supervisor.connect(0).await;
+        wait_until("bytes over a new connection", async || {
+            client.probe_link(&link, Ms(200)).await.first_byte.is_some()
+        })
+        .await;
+        let cut = vec![shape(&link, true, Ms(0))];
+        client.request_ok(SupervisorRequest::Shape(cut.clone())).await;
+
+        // The container dies, and the next one gets no request to cut the link.
+        supervisor.signal(Signal::SIGKILL);
+        supervisor.wait_for_exit().await;
+        let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
+        let mut client = supervisor.connect(0).await;
+        assert_eq!(client.probe_link(&link, Ms(500)).await.first_byte, None);
+
+        // A healed cut is not restored.
+        client.request_ok(SupervisorRequest::Shape(Vec::new())).await;
+        supervisor.signal(Signal::SIGKILL);
+        supervisor.wait_for_exit().await;
+        let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());
+        let mut client = supervisor.connect(0).await;
+        wait_until("bytes after the heal", async || {
+            client.probe_link(&link, Ms(200)).await.first_byte.is_some()
+        })
+        .await;
+
+        // A restored cut is reverted when the next container's lease expires.
+        client.request_ok(SupervisorRequest::Shape(cut)).await;
+        supervisor.signal(Signal::SIGKILL);
+        supervisor.wait_for_exit().await;
+        let brief = Spec { lease: Ms(300), ..spec };
+        let supervisor = Supervisor::start(source_dir.path(), brief);
+        let mut client = supervisor.connect(0).await;
+        assert_eq!(client.next_error().await.code(), InfraCode::LeaseLost);
+        wait_until("bytes after the lease", async || {
+            client.probe_link(&link, Ms(200)).await.first_byte.is_some()
+        })
+        .await;
+    }
 }

@@ -11,9 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use trialnet_model::env;
 use trialnet_model::verdict::Verdict;
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, load_all_text, single_run};
-
-/// The seed of every random choice unless `TRIALNET_SEED` is set.
-const DEFAULT_SEED: u64 = 1;
+pub(crate) use trialnet_testutil::suite::{is_full_suite, one_in, repetitions, seed};
 
 /// A shell script that exits on SIGTERM without waiting for its two children, one of which has its own session. Each
 /// child prints `listening`, and `closed` a moment after SIGTERM.
@@ -85,25 +83,10 @@ pub(crate) fn load_file(
     )
 }
 
-/// The seed of all random choices in a test: fixed in the gate, random in the full suite.
-pub(crate) fn seed() -> u64 {
-    env::seed().unwrap().unwrap_or(DEFAULT_SEED)
-}
-
 /// A random number generator that is seeded with [`seed`]. The seed is printed with the output of a failed test.
 pub(crate) fn rng() -> ChaCha8Rng {
     println!("{}={}", env::SEED, seed());
     ChaCha8Rng::seed_from_u64(seed())
-}
-
-/// Whether the test runs in the full suite, which sets `TRIALNET_TEST_FULL`. Only there may a test enforce time limits.
-pub(crate) fn is_full_suite() -> bool {
-    env::var("TRIALNET_TEST_FULL").is_some()
-}
-
-/// How many times a randomized test repeats: `full` in the full suite, `quick` everywhere else.
-pub(crate) fn repetitions(quick: u64, full: u64) -> u64 {
-    if is_full_suite() { full } else { quick }
 }
 
 /// The path of a binary on `PATH`.

@@ -87,27 +87,6 @@ fn run_on_terminal(name: &str, text: &str, expected: Verdict) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "starts node processes"]
-fn the_quick_start_fits_on_the_screen() {
-    let screens = run_on_terminal(
-        "quickstart",
-        include_str!("../../scenarios/quickstart.toml"),
-        Verdict::Passed,
-    );
-    insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!(screens.last().unwrap()) });
-}
-
-#[test]
-#[ignore = "starts node processes"]
-fn a_failed_run_ends_with_its_cause_the_verdict_and_the_report() {
-    let text = "[network]\nchain = 'devnode'\nvalidators = 4\n\
-                [[steps]]\nexpect.height = { nodes = 'validator-1', at_most = 2, for = '2m' }\n\
-                [[steps]]\nexpect.progress = { blocks = 2 }\n";
-    let screens = run_on_terminal("fails", text, Verdict::ExpectationFailed);
-    insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!(screens.last().unwrap()) });
-}
-
-#[test]
 #[ignore = "starts node processes; depends on the wall clock"]
 fn the_status_area_shows_heights_and_faults_until_the_verdict() {
     let screens = run_on_terminal("drawn", SCENARIO, Verdict::Passed);
@@ -124,4 +103,29 @@ fn the_status_area_shows_heights_and_faults_until_the_verdict() {
         !status_area(last).contains("validator-3"),
         "the status area must be cleared: {last}"
     );
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn the_quick_start_fits_on_the_screen() {
+        let screens = run_on_terminal(
+            "quickstart",
+            include_str!("../../scenarios/quickstart.toml"),
+            Verdict::Passed,
+        );
+        insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!(screens.last().unwrap()) });
+    }
+
+    #[test]
+    #[ignore = "starts node processes"]
+    fn a_failed_run_ends_with_its_cause_the_verdict_and_the_report() {
+        let text = "[network]\nchain = 'devnode'\nvalidators = 4\n\
+                [[steps]]\nexpect.height = { nodes = 'validator-1', at_most = 2, for = '2m' }\n\
+                [[steps]]\nexpect.progress = { blocks = 2 }\n";
+        let screens = run_on_terminal("fails", text, Verdict::ExpectationFailed);
+        insta::with_settings!({ filters => FILTERS.to_vec() }, { insta::assert_snapshot!(screens.last().unwrap()) });
+    }
 }

@@ -1,4 +1,4 @@
-//! Helpers for tests: virtual time beside real I/O, reserved ports, a TCP relay and a private state directory.
+//! Helpers for tests: virtual time beside real I/O, reserved ports, a TCP relay, a private state directory and seeds.
 //!
 //! A test without real I/O needs only `#[tokio::test(start_paused = true)]`. With real I/O that is not enough: tokio
 //! advances a paused clock to the next timer whenever all tasks wait, so every timeout would fire before the I/O
@@ -7,6 +7,7 @@
 mod capture;
 mod relay;
 pub mod sample;
+pub mod suite;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -8,6 +8,7 @@ use trialnet_model::codes::FindingCode::{self, *};
 use trialnet_model::plan::ibc::{ChannelEscrow, EscrowedToken};
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
+use trialnet_testutil::suite::one_in;
 
 use super::facts::{lack_second_block, report_result};
 use super::*;
@@ -430,9 +431,11 @@ fn run_until_failure(mut sim: Sim, failure: &Failure, i: usize) -> Report {
     sim.judge.report()
 }
 
+/// Outside the full suite, only BFT meets every fault.
 fn check_matrix(consensus: ConsensusModel) {
     let mut hidden = Vec::new();
-    for (action, fault) in trialnet_scenario::fault_text::examples(&trialnet_chains::BUILTIN) {
+    let faults = trialnet_scenario::fault_text::examples(&trialnet_chains::BUILTIN);
+    for (action, fault) in one_in(if consensus == ConsensusModel::Bft { 1 } else { 5 }, faults) {
         let (sim, cells) = run_under_fault(&plan_with(consensus, fault));
         assert!(sim.findings.is_empty(), "{action} alone: {:#?}", sim.findings);
         for (i, cell) in NODES.into_iter().zip(cells) {

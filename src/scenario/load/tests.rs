@@ -1,6 +1,7 @@
 use std::fs;
 
 use trialnet_model::{BackendKind, ScenarioPlan};
+use trialnet_testutil::suite::{one_in, repetitions};
 
 use super::*;
 use crate::validate::tests::options;
@@ -46,14 +47,16 @@ fn the_stored_text_of_each_shipped_scenario_compiles_to_the_same_plans() {
     options.backend = BackendKind::Kubernetes;
     let mut valid = 0;
     // Cargo runs a test in the directory of its crate. With a relative name, only the loader makes paths absolute.
-    for file in find_toml_files(Path::new("../../scenarios")) {
+    let mut files = find_toml_files(Path::new("../../scenarios"));
+    files.sort();
+    for file in one_in(5, files) {
         // The other files are definitions and bases, or need parameters.
         if let Ok(runs) = load_all(&file, &options) {
             assert_text_gives_plans(runs, &options);
             valid += 1;
         }
     }
-    assert!(valid >= 50, "only {valid} files are valid");
+    assert!(valid >= repetitions(10, 50), "only {valid} files are valid");
 }
 
 #[test]

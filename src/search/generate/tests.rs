@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 use trialnet_model::plan::inputs::{GeneratedTx, Generation};
 use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{Action, BackendKind, FaultDuration};
+use trialnet_testutil::suite::{one_in, repetitions};
 
 use super::*;
 use crate::candidate::CandidateStep;
@@ -26,7 +27,7 @@ fn with_steps(steps: &[&str]) -> Candidate {
 
 #[test]
 fn candidates_have_no_warnings_and_heal_their_faults() {
-    for backend in [BackendKind::Local, BackendKind::Kubernetes] {
+    for backend in one_in(2, [BackendKind::Local, BackendKind::Kubernetes]) {
         let generator = create(backend, "[explore]\nupgrades = ['0.38.26']\nexclude = ['pause']").unwrap();
         let mut features = BTreeSet::new();
         let mut has_halt = false;
@@ -65,7 +66,7 @@ fn the_file_of_a_candidate_has_the_plan_that_was_checked() {
     for groups in ["validators = 4", "groups.v = { role = 'validator', count = 4 }"] {
         let text = format!("[network]\nchain = 'cometbft'\n{groups}\n");
         let generator = generator_of(&text, BackendKind::Local).unwrap();
-        for seed in 0..6 {
+        for seed in 0..repetitions(2, 6) {
             let candidate = generator.generate(seed);
             let checked = generator.base().check(&candidate).unwrap();
             let file = generator.base().load(&candidate, None).unwrap();
@@ -179,8 +180,8 @@ fn a_rolling_upgrade_always_has_a_generated_load() {
     let text = "[network]\nchain = 'cosmos-sdk'\nversion = 'wasmd-0.55.1'\nvalidators = 4\n\
                 [explore]\nupgrades = ['wasmd-0.55.2']";
     let generator = generator_of(text, BackendKind::Memory).unwrap();
-    let mut rolling = 0;
-    for candidate in (0..30).map(|seed| generator.generate(seed)) {
+    let (seeds, mut rolling) = (repetitions(10, 30), 0);
+    for candidate in (0..seeds).map(|seed| generator.generate(seed)) {
         let scenario = generator.base().load(&candidate, None).unwrap();
         let plan = scenario.plan.first();
         if plan
@@ -191,7 +192,7 @@ fn a_rolling_upgrade_always_has_a_generated_load() {
             assert!(plan.generated_loads().next().is_some(), "{}", scenario.text);
         }
     }
-    assert!(rolling >= 3, "{rolling}");
+    assert!(rolling >= seeds / 10, "{rolling}");
 }
 
 #[test]

@@ -321,57 +321,6 @@ async fn faults_on_an_attached_network_are_leased_and_exclusive() {
 
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
-async fn an_attached_network_is_judged_and_left_unchanged() {
-    let api = cluster().await;
-    let network = ExternalNetwork::up(&api).await;
-    let keys = tempfile::tempdir().unwrap();
-    let credentials = network.credentials(keys.path(), &[]);
-    let (objects, pods) = (network.objects(), network.pods().await);
-    let dir = tempfile::tempdir().unwrap();
-    let scenario = fs::read_to_string(fixture("attach.toml")).unwrap();
-    let scenario = with_hang_guards(&scenario.replace("NAMESPACE", &network.namespace));
-
-    let mut command = command(dir.path(), &scenario, &credentials);
-    let (code, text) = finish(command.env(env::LEASE, "60"));
-    let verdict = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
-    assert_verdict(&serde_json::from_slice(&verdict).unwrap(), Verdict::Passed, &text);
-    assert_eq!(code, Some(0), "{text}");
-    for log in ["validator-2.tm.log", "full-0.tm.log"] {
-        let log = fs::read_to_string(dir.path().join("run/logs").join(log)).unwrap();
-        assert!(log.contains("height"), "expected the chain's own log: {log}");
-    }
-
-    wait_until("all pods are running again", async || network.all_pods_running().await).await;
-    assert_eq!(
-        network.objects(),
-        objects,
-        "no object may be created, changed or deleted"
-    );
-    let mut targeted: Vec<&str> = vec!["tm-2"];
-    let now = network.pods().await;
-    let gone: Vec<&String> = pods.keys().filter(|name| !now.contains_key(*name)).collect();
-    assert_eq!((now.len(), gone.len()), (5, 1), "{now:?}");
-    assert!(gone[0].starts_with("watcher-"), "{gone:?}");
-    targeted.push(gone[0]);
-    for (name, uid) in &pods {
-        assert_eq!(
-            now.get(name) != Some(uid),
-            targeted.contains(&name.as_str()),
-            "{name}: {now:?}"
-        );
-    }
-    let labelled = network.api.list::<Pod>(Some(&network.namespace), "").await.unwrap();
-    for pod in labelled {
-        assert!(
-            !format!("{:?}", pod.metadata).contains("trialnet"),
-            "{:?}",
-            pod.metadata
-        );
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster and chain binaries"]
 async fn a_wrong_node_count_or_namespace_fails_without_changes() {
     let api = cluster().await;
     let network = ExternalNetwork::up(&api).await;
@@ -422,4 +371,59 @@ expect.recovery = { of = "deleted", within = "2m" }
     let scenario = with_hang_guards(&scenario.replace("NAMESPACE", &network.namespace));
     let (code, text) = run(dir.path(), &scenario, &credentials);
     assert_eq!(code, Some(0), "{text}");
+}
+
+mod gate {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs a cluster and chain binaries"]
+    async fn an_attached_network_is_judged_and_left_unchanged() {
+        let api = cluster().await;
+        let network = ExternalNetwork::up(&api).await;
+        let keys = tempfile::tempdir().unwrap();
+        let credentials = network.credentials(keys.path(), &[]);
+        let (objects, pods) = (network.objects(), network.pods().await);
+        let dir = tempfile::tempdir().unwrap();
+        let scenario = fs::read_to_string(fixture("attach.toml")).unwrap();
+        let scenario = with_hang_guards(&scenario.replace("NAMESPACE", &network.namespace));
+
+        let mut command = command(dir.path(), &scenario, &credentials);
+        let (code, text) = finish(command.env(env::LEASE, "60"));
+        let verdict = fs::read(dir.path().join("run/verdict.json")).unwrap_or_else(|_| panic!("no verdict:\n{text}"));
+        assert_verdict(&serde_json::from_slice(&verdict).unwrap(), Verdict::Passed, &text);
+        assert_eq!(code, Some(0), "{text}");
+        for log in ["validator-2.tm.log", "full-0.tm.log"] {
+            let log = fs::read_to_string(dir.path().join("run/logs").join(log)).unwrap();
+            assert!(log.contains("height"), "expected the chain's own log: {log}");
+        }
+
+        wait_until("all pods are running again", async || network.all_pods_running().await).await;
+        assert_eq!(
+            network.objects(),
+            objects,
+            "no object may be created, changed or deleted"
+        );
+        let mut targeted: Vec<&str> = vec!["tm-2"];
+        let now = network.pods().await;
+        let gone: Vec<&String> = pods.keys().filter(|name| !now.contains_key(*name)).collect();
+        assert_eq!((now.len(), gone.len()), (5, 1), "{now:?}");
+        assert!(gone[0].starts_with("watcher-"), "{gone:?}");
+        targeted.push(gone[0]);
+        for (name, uid) in &pods {
+            assert_eq!(
+                now.get(name) != Some(uid),
+                targeted.contains(&name.as_str()),
+                "{name}: {now:?}"
+            );
+        }
+        let labelled = network.api.list::<Pod>(Some(&network.namespace), "").await.unwrap();
+        for pod in labelled {
+            assert!(
+                !format!("{:?}", pod.metadata).contains("trialnet"),
+                "{:?}",
+                pod.metadata
+            );
+        }
+    }
 }

@@ -29,27 +29,6 @@ async fn run_to(verdict: Verdict, scenario: &str) -> Value {
 
 #[tokio::test]
 #[ignore = "needs a cluster, helm and chain binaries"]
-async fn a_helm_release_is_upgraded_and_survives_a_pod_deletion() {
-    let steps = r#"
-[[steps]]
-patch.values = { image = "{{ version.image }}", program = "{{ version.program }}" }
-patch.rollout = { version = "0.38.26" }
-[[steps]]
-expect.resource = { object = "statefulset/validator", pointer = "/status/updatedReplicas", equals = 2, within = "2m" }
-[[steps]]
-id = "deleted"
-kill = { nodes = ["validator-1"], method = "delete" }
-[[steps]]
-expect.recovery = { of = "deleted", within = "2m" }
-"#;
-    // Two pods are replaced in half the time of four. The first has a quorum alone.
-    let network = helm_network().replace("count = 4", "count = 2\npower = [10, 1]");
-    let network = network + "values.replicas = 2\nvalues.minReadySeconds = 0\n";
-    run_to(Verdict::Passed, &with_hang_guards(&(network + steps))).await;
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster, helm and chain binaries"]
 async fn a_wrong_field_fails_its_step() {
     let steps = r#"
 [[steps]]
@@ -139,4 +118,29 @@ async fn a_node_that_dials_by_name_keeps_the_address_of_a_deleted_pod() {
     let scenario = without_outcome(shipped).replace("kubernetes-stale-peer-address", "NAME");
     let finding = run_to(Verdict::LivenessFailed, &scenario).await;
     assert_eq!(finding["code"], "expect/recovery", "{finding}");
+}
+
+mod gate {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs a cluster, helm and chain binaries"]
+    async fn a_helm_release_is_upgraded_and_survives_a_pod_deletion() {
+        let steps = r#"
+[[steps]]
+patch.values = { image = "{{ version.image }}", program = "{{ version.program }}" }
+patch.rollout = { version = "0.38.26" }
+[[steps]]
+expect.resource = { object = "statefulset/validator", pointer = "/status/updatedReplicas", equals = 2, within = "2m" }
+[[steps]]
+id = "deleted"
+kill = { nodes = ["validator-1"], method = "delete" }
+[[steps]]
+expect.recovery = { of = "deleted", within = "2m" }
+"#;
+        // Two pods are replaced in half the time of four. The first has a quorum alone.
+        let network = helm_network().replace("count = 4", "count = 2\npower = [10, 1]");
+        let network = network + "values.replicas = 2\nvalues.minReadySeconds = 0\n";
+        run_to(Verdict::Passed, &with_hang_guards(&(network + steps))).await;
+    }
 }

@@ -52,28 +52,6 @@ async fn the_quickstart_passes() {
     assert_passes(&cluster().await, quickstart).await;
 }
 
-/// The run also checks that no node's height decreases, so the replacement pod must have kept its volume.
-#[tokio::test]
-#[ignore = "needs a cluster"]
-async fn a_validator_recovers_from_pod_deletion_and_from_a_container_restart() {
-    let steps = r#"
-[[steps]]
-id = "deleted"
-kill = { nodes = ["validator-1"], method = "delete", grace = "1s" }
-[[steps]]
-expect.progress = { blocks = 10 }
-[[steps]]
-expect.recovery = { of = "deleted", within = "2m" }
-[[steps]]
-id = "crashed"
-kill = { nodes = ["validator-2"], restart = "kubelet" }
-[[steps]]
-expect.recovery = { of = "crashed", within = "2m" }
-"#;
-    let run = assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
-    assert!(run.records().contains("pod-waiting"), "{}", run.output());
-}
-
 #[tokio::test]
 #[ignore = "needs a cluster"]
 async fn a_partition_halts_the_chain_until_it_is_healed() {
@@ -91,62 +69,6 @@ expect.recovery = { of = "split", within = "2m" }
     let run = assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
     let verified = fault_detail(&run, "split", "verified");
     assert!(verified.contains("no bytes arrived on"), "{verified}");
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster and chain binaries"]
-async fn a_cometbft_validator_is_upgraded() {
-    let api = cluster().await;
-    require_binary("cometbft-0.38.17");
-    require_binary("cometbft-0.38.26");
-    let steps = r#"
-[[steps]]
-upgrade = { to = "0.38.26", nodes = ["validator-0"], gate = { blocks = 2, within = "2m" } }
-[[steps]]
-expect.version = { nodes = ["validator-0"], equals = "0.38.26", within = "2m" }
-[[steps]]
-expect.version = { nodes = ["validator-1"], equals = "0.38.17", within = "2m" }
-"#;
-    assert_passes(&api, &scenario("chain = \"cometbft\"\nversion = \"0.38.17\"", steps)).await;
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster"]
-async fn packet_loss_is_injected_and_reverted_by_the_agents() {
-    let api = cluster().await;
-    let steps = r#"
-[[steps]]
-id = "loss"
-packet_loss = { percent = 20 }
-[[steps]]
-heal = ["loss"]
-[[steps]]
-expect.recovery = { of = "loss", within = "2m" }
-"#;
-    let run = assert_passes(&api, &scenario(DEVNODE, steps)).await;
-    let verified = fault_detail(&run, "loss", "verified");
-    assert!(
-        verified.contains("lost in 12 link directions (20.0 % requested)"),
-        "{verified}"
-    );
-    let reverted = fault_detail(&run, "loss", "revert-verified");
-    assert!(reverted.contains("0.0 % lost in 12 link directions"), "{reverted}");
-    wait_for_agent_removal(&api).await;
-}
-
-#[tokio::test]
-#[ignore = "needs a cluster"]
-async fn sigkill_during_a_fault_leaves_nothing_and_spares_foreign_objects() {
-    let api = cluster().await;
-    let foreign = ForeignObjects::create(&api).await;
-    let mut run = start(&api, &scenario(DEVNODE, ACTIVE_FAULT_STEPS));
-    run.wait_for_record("\"verified\"").await;
-    assert_eq!(run.namespaces().await.len(), 1, "{}", run.output());
-    send_signal(u64::from(run.child.id()), Signal::SIGKILL);
-    run.child.wait().unwrap();
-    run.assert_cleaned_up().await;
-    run.assert_judged_not_passed();
-    foreign.assert_unchanged().await;
 }
 
 #[tokio::test]
@@ -200,8 +122,95 @@ async fn with_wait_the_namespace_is_gone_at_exit() {
     assert!(run.output().contains("container start"), "{}", run.output());
 }
 
-#[test]
-#[ignore = "needs a cluster"]
-fn no_command_writes_or_prints_a_planted_secret() {
-    crate::secrets::assert_no_leak(super::opt_in::trialnet, "kubernetes");
+mod gate {
+    use super::*;
+
+    /// The run also checks that no node's height decreases, so the replacement pod must have kept its volume.
+    #[tokio::test]
+    #[ignore = "needs a cluster"]
+    async fn a_validator_recovers_from_pod_deletion_and_from_a_container_restart() {
+        let steps = r#"
+[[steps]]
+id = "deleted"
+kill = { nodes = ["validator-1"], method = "delete", grace = "1s" }
+[[steps]]
+expect.progress = { blocks = 10 }
+[[steps]]
+expect.recovery = { of = "deleted", within = "2m" }
+[[steps]]
+id = "crashed"
+kill = { nodes = ["validator-2"], restart = "kubelet" }
+[[steps]]
+expect.recovery = { of = "crashed", within = "2m" }
+"#;
+        let run = assert_passes(&cluster().await, &scenario(DEVNODE, steps)).await;
+        assert!(run.records().contains("pod-waiting"), "{}", run.output());
+    }
+
+    #[tokio::test]
+    #[ignore = "needs a cluster and chain binaries"]
+    async fn a_cometbft_validator_is_upgraded() {
+        let api = cluster().await;
+        require_binary("cometbft-0.38.17");
+        require_binary("cometbft-0.38.26");
+        let steps = r#"
+[[steps]]
+upgrade = { to = "0.38.26", nodes = ["validator-0"], gate = { blocks = 2, within = "2m" } }
+[[steps]]
+expect.version = { nodes = ["validator-0"], equals = "0.38.26", within = "2m" }
+[[steps]]
+expect.version = { nodes = ["validator-1"], equals = "0.38.17", within = "2m" }
+"#;
+        assert_passes(&api, &scenario("chain = \"cometbft\"\nversion = \"0.38.17\"", steps)).await;
+    }
+
+    #[test]
+    #[ignore = "needs a cluster"]
+    fn no_command_writes_or_prints_a_planted_secret() {
+        crate::secrets::assert_no_leak(crate::kubernetes::opt_in::trialnet, "kubernetes");
+    }
+
+    /// These tests use the node agents, which all runs on a cluster share.
+    mod serial {
+        use super::*;
+
+        #[tokio::test]
+        #[ignore = "needs a cluster"]
+        async fn packet_loss_is_injected_and_reverted_by_the_agents() {
+            let api = cluster().await;
+            let steps = r#"
+[[steps]]
+id = "loss"
+packet_loss = { percent = 20 }
+[[steps]]
+heal = ["loss"]
+[[steps]]
+expect.recovery = { of = "loss", within = "2m" }
+"#;
+            let run = assert_passes(&api, &scenario(DEVNODE, steps)).await;
+            let verified = fault_detail(&run, "loss", "verified");
+            assert!(
+                verified.contains("lost in 12 link directions (20.0 % requested)"),
+                "{verified}"
+            );
+            let reverted = fault_detail(&run, "loss", "revert-verified");
+            assert!(reverted.contains("0.0 % lost in 12 link directions"), "{reverted}");
+            wait_for_agent_removal(&api).await;
+        }
+
+        #[tokio::test]
+        #[ignore = "needs a cluster"]
+        async fn sigkill_during_a_fault_leaves_nothing_and_spares_foreign_objects() {
+            let api = cluster().await;
+            let foreign = ForeignObjects::create(&api).await;
+            let mut run = start(&api, &scenario(DEVNODE, ACTIVE_FAULT_STEPS));
+            run.wait_for_record("\"verified\"").await;
+            assert_eq!(run.namespaces().await.len(), 1, "{}", run.output());
+            send_signal(u64::from(run.child.id()), Signal::SIGKILL);
+            run.child.wait().unwrap();
+            run.assert_cleaned_up().await;
+            run.assert_judged_not_passed();
+            foreign.assert_unchanged().await;
+        }
+    }
 }

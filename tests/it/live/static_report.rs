@@ -110,38 +110,6 @@ fn the_report_of_a_failed_run_renders_on_a_phone() {
     assert_eq!(page.browser.problems("file://"), Vec::<String>::new());
 }
 
-#[test]
-#[ignore = "needs Chromium"]
-fn the_reports_of_a_suite_agree_with_its_index_on_a_phone() {
-    let dir = tempfile::tempdir().unwrap();
-    for (name, command) in [("unexpected", "true"), ("expected", "false")] {
-        let text = format!(
-            "network = {{ chain = 'devnode', validators = 1 }}\noutcome.verdict = 'expectation-failed'\n\
-             steps = [{{ run = '{command}' }}]\n"
-        );
-        fs::write(dir.path().join(format!("{name}.toml")), text).unwrap();
-    }
-    let arguments = ["run", "unexpected.toml", "expected.toml", "--dir", "suite"];
-    let output = trialnet(dir.path()).args(arguments).output().unwrap();
-    assert_eq!(output.status.code(), Some(100), "{output:?}");
-    let browser = Browser::start();
-    let mut page = Page { browser, dir };
-    page.browser.resize(390, 800);
-    for (name, verdict) in [
-        ("unexpected", "passed unexpectedly"),
-        ("expected", "failed as expected"),
-    ] {
-        page.open(&format!("suite/{name}/report.html"));
-        page.assert_text("#verdict", verdict);
-        page.assert_text("#outcome", "expectation failed");
-    }
-    page.browser.click("#suite");
-    page.browser
-        .wait_for("document.querySelector('.runs') !== null", "location.href");
-    let fits = "[...document.querySelectorAll('td')].every((cell) => cell.getBoundingClientRect().right <= innerWidth)";
-    assert_eq!(page.browser.evaluate(fits), true);
-}
-
 fn check_recovery_summary(page: &mut Page) {
     for (file, recovery, expected) in [
         ("both.html", Some(700), "the network recovered within 700 ms"),
@@ -189,4 +157,41 @@ fn check_observation_gaps(page: &mut Page) {
 fn check_omitted_logs_notice(page: &mut Page) {
     page.open_changed("large.html", |data| data["logs"]["omitted"] = json!([3 << 20, 0]));
     page.assert_text("#part-omitted", "leaves out 3 MiB of earlier lines.");
+}
+
+mod gate {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Chromium"]
+    fn the_reports_of_a_suite_agree_with_its_index_on_a_phone() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, command) in [("unexpected", "true"), ("expected", "false")] {
+            let text = format!(
+                "network = {{ chain = 'devnode', validators = 1 }}\noutcome.verdict = 'expectation-failed'\n\
+             steps = [{{ run = '{command}' }}]\n"
+            );
+            fs::write(dir.path().join(format!("{name}.toml")), text).unwrap();
+        }
+        let arguments = ["run", "unexpected.toml", "expected.toml", "--dir", "suite"];
+        let output = trialnet(dir.path()).args(arguments).output().unwrap();
+        assert_eq!(output.status.code(), Some(100), "{output:?}");
+        let browser = Browser::start();
+        let mut page = Page { browser, dir };
+        page.browser.resize(390, 800);
+        for (name, verdict) in [
+            ("unexpected", "passed unexpectedly"),
+            ("expected", "failed as expected"),
+        ] {
+            page.open(&format!("suite/{name}/report.html"));
+            page.assert_text("#verdict", verdict);
+            page.assert_text("#outcome", "expectation failed");
+        }
+        page.browser.click("#suite");
+        page.browser
+            .wait_for("document.querySelector('.runs') !== null", "location.href");
+        let fits =
+            "[...document.querySelectorAll('td')].every((cell) => cell.getBoundingClientRect().right <= innerWidth)";
+        assert_eq!(page.browser.evaluate(fits), true);
+    }
 }

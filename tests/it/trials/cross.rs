@@ -36,7 +36,7 @@ fn every_behavior_gets_its_verdict_in_every_context() {
     let cells = match std::env::var(CELL_VARIABLE) {
         Ok(pattern) => selection::matching(&pattern),
         Err(_) if support::is_full_suite() => selection::matching("*"),
-        Err(_) => selection::covering(&mut support::rng()),
+        Err(_) => selection::for_unit_tier(&mut support::rng()),
     };
     assert!(!cells.is_empty(), "no cell has this name, or all are excluded");
     let wrong = run_all(&cells);
@@ -47,11 +47,12 @@ fn every_behavior_gets_its_verdict_in_every_context() {
 /// An exclusion that is too wide would silently remove a behavior or a context from the trials.
 #[test]
 fn every_behavior_and_every_value_is_selected() {
-    let cells = selection::covering(&mut support::rng());
+    let cells = selection::for_unit_tier(&mut support::rng());
     for behavior in BEHAVIORS {
         let is_selected = cells.iter().any(|cell| cell.behavior.name == behavior.name);
         assert!(is_selected, "{} never runs", behavior.name);
     }
+    let cells = selection::covering(&mut support::rng());
     for (dimension, names) in dimensions().iter().enumerate() {
         for (value, name) in names.iter().enumerate() {
             let with_value = cells.iter().filter(|cell| cell.values[dimension] == value);

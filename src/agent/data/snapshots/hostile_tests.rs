@@ -146,7 +146,7 @@ fn operate_on(home: &Path, path: &str, stored: &Path) -> String {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 300,
+        cases: trialnet_testutil::suite::repetitions(100, 300) as u32,
         rng_seed: RngSeed::Fixed(1),
         failure_persistence: None,
         ..ProptestConfig::default()

@@ -48,6 +48,18 @@ pub(super) fn matching(pattern: &str) -> Vec<Cell> {
     cells
 }
 
+/// Returns a quarter of the [`covering`] cells of each behavior, and the regressions.
+pub(super) fn for_unit_tier(rng: &mut ChaCha8Rng) -> Vec<Cell> {
+    let mut cells = crate::support::one_in(4, covering(rng)).collect_vec();
+    for name in REGRESSIONS {
+        let found = matching(name);
+        assert!(!found.is_empty(), "there is no cell {name}");
+        cells.extend(found);
+    }
+    cells.sort_by_key(|cell| BEHAVIORS.iter().position(|row| row.name == cell.behavior.name));
+    cells
+}
+
 /// Returns cells in which each behavior meets every value of every dimension, as far as the exclusions allow.
 ///
 /// The events are too many for that. The ordinary chain meets each, and the other behaviors take turns among events
@@ -73,12 +85,6 @@ pub(super) fn covering(rng: &mut ChaCha8Rng) -> Vec<Cell> {
             }
         }
     }
-    for name in REGRESSIONS {
-        let found = matching(name);
-        assert!(!found.is_empty(), "there is no cell {name}");
-        cells.extend(found);
-    }
-    cells.sort_by_key(|cell| BEHAVIORS.iter().position(|row| row.name == cell.behavior.name));
     cells
 }
 

@@ -64,7 +64,6 @@ async fn pass_on(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unp
 
 impl Cluster {
     async fn start(has_supervisor: bool, open_time: Ms) -> Self {
-        step_clock();
         let supervisor = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let tunnel_port = has_supervisor.then_some(supervisor.local_addr().unwrap().port());
         tokio::spawn(trialnet_agent::net::tunnel::serve(supervisor));
@@ -128,6 +127,7 @@ impl Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn all_connections_share_one_port_forward_until_it_breaks() {
+    step_clock();
     let cluster = Cluster::start(true, Ms(900)).await;
     for opened in 1..=2 {
         for _ in 0..3 {
@@ -141,19 +141,23 @@ async fn all_connections_share_one_port_forward_until_it_breaks() {
 
 #[tokio::test(start_paused = true)]
 async fn the_node_gets_its_whole_timeout_after_a_slow_open_and_no_more() {
-    for has_supervisor in [true, false] {
+    step_clock();
+    let request = async |has_supervisor| {
         let cluster = Cluster::start(has_supervisor, Ms(2500)).await;
         assert_eq!(cluster.request(Ms(1700)).await, Ok(true));
         assert_eq!(cluster.request(Ms::secs(3600)).await, Err(RpcFailure::Timeout));
-    }
+    };
+    tokio::join!(request(true), request(false));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stalled_port_forward_is_not_a_hang() {
-    for has_supervisor in [true, false] {
+    step_clock();
+    let stall = async |has_supervisor| {
         let cluster = Cluster::start(has_supervisor, Ms(0)).await;
         assert_eq!(cluster.request_during_stall(Ms::secs(5)).await, Ok(true));
         let response = cluster.request_during_stall(Ms::secs(3600)).await;
         assert_eq!(response, Err(RpcFailure::Opening));
-    }
+    };
+    tokio::join!(stall(true), stall(false));
 }
