@@ -785,10 +785,15 @@ impl Sim {
         judge.report()
     }
 
-    /// Returns the report, and checks that replaying the serialized records gives the same one.
+    /// Returns the report, and checks that replaying the serialized records gives the same one. Outside the full suite,
+    /// a test replays only its first report and every tenth after it.
     fn report(&self) -> Report {
+        thread_local!(static REPORTS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
         let report = self.judge.report();
-        assert_eq!(self.replay(), report, "the offline report equals the live one");
+        let number = REPORTS.replace(REPORTS.get() + 1);
+        if number.is_multiple_of(10) || trialnet_testutil::suite::is_full_suite() {
+            assert_eq!(self.replay(), report, "the offline report equals the live one");
+        }
         // Every finding in the report was also returned by `feed`.
         for finding in &report.findings {
             let is_same = |found: &&Finding| found.code == finding.code && found.step == finding.step;

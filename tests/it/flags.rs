@@ -83,7 +83,8 @@ fn find_problem(case: &Case, with: &Observation, without: &Observation) -> Optio
     }
 }
 
-/// Runs each script of a table once, and checks all of its cases.
+/// Runs each script of a table once, and checks its cases: a quarter of them outside the full suite, unless they depend
+/// on each other.
 fn check_table(name: &str) {
     let table = Table::read(name, &list_flags());
     let sandbox = Sandbox::new(&table.programs, &table.setup);
@@ -91,7 +92,7 @@ fn check_table(name: &str) {
         .cases
         .iter()
         .filter(|case| !matches!(case.effect, Effect::ShownBy(_)));
-    let cases = cases.collect_vec();
+    let cases = crate::support::one_in(if table.is_sequential { 1 } else { 4 }, cases).collect_vec();
     let scripts = cases.iter().flat_map(|case| [&case.without, &case.with]).unique();
     let pending = Mutex::new(scripts);
     let observations = Mutex::new(BTreeMap::new());

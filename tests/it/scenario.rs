@@ -2,10 +2,11 @@
 
 mod hints;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use trialnet_model::{Action, BackendKind, Keys, Kubernetes, Plan, Repeat, Resources, ScheduledFault, Targets};
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, RenderStyle, Severity};
@@ -68,8 +69,18 @@ fn stem(path: &Path) -> String {
         .into_owned()
 }
 
-/// Loads an invalid file and returns its diagnostics, which show only the file's base name.
+/// Returns the diagnostics of an invalid file, which show only its base name. Many tests need them, so each file is
+/// loaded once.
 fn diagnose(path: &Path) -> Diagnostics {
+    static KNOWN: Mutex<BTreeMap<PathBuf, Diagnostics>> = Mutex::new(BTreeMap::new());
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    known
+        .entry(path.to_owned())
+        .or_insert_with(|| load_invalid(path))
+        .clone()
+}
+
+fn load_invalid(path: &Path) -> Diagnostics {
     let name = path
         .file_name()
         .expect("part of the repository")

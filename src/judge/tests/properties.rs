@@ -1,6 +1,7 @@
 //! Property tests over arbitrary timelines.
 
 use proptest::prelude::*;
+use trialnet_testutil::suite::repetitions;
 
 use super::*;
 
@@ -181,7 +182,7 @@ fn healthy(events: &[BenignEvent]) -> Report {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(repetitions(8, 24) as u32))]
 
     /// For any records in any order, the judge does not panic, gives the same result offline as live, and has no
     /// deadline in the past.
@@ -333,7 +334,7 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(repetitions(32, 96) as u32))]
 
     /// The judge tolerates heights and voting powers near `u64::MAX`, and times that are out of order.
     #[test]

@@ -159,7 +159,7 @@ fn active_at(schedule: &[ScheduledFault], at: Ms, margin: Ms) -> Vec<&Fault> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(trialnet_testutil::suite::repetitions(8, 24) as u32))]
 
     /// The nodes that are down or cut off, margins included, never exceed the fault tolerance of the consensus.
     #[test]

@@ -8,7 +8,7 @@ use trialnet_testkit::{Degradation, Request};
 use super::*;
 
 /// The number of trials for each consensus model in the unit tier.
-const LAW_TRIALS: u64 = 15;
+const LAW_TRIALS: u64 = 10;
 /// The same in the full suite.
 const FULL_LAW_TRIALS: u64 = 1_500;
 

@@ -48,9 +48,9 @@ pub(super) fn matching(pattern: &str) -> Vec<Cell> {
     cells
 }
 
-/// Returns a quarter of the [`covering`] cells of each behavior, and the regressions.
+/// Returns a sixth of the [`covering`] cells of each behavior, and the regressions.
 pub(super) fn for_unit_tier(rng: &mut ChaCha8Rng) -> Vec<Cell> {
-    let mut cells = crate::support::one_in(4, covering(rng)).collect_vec();
+    let mut cells = crate::support::one_in(6, covering(rng)).collect_vec();
     for name in REGRESSIONS {
         let found = matching(name);
         assert!(!found.is_empty(), "there is no cell {name}");
