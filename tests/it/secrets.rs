@@ -149,7 +149,7 @@ pub(crate) fn assert_no_leak(trialnet: fn(&Path) -> Command, backend: &str) {
     let argument = format!("--{}", VARIABLES[2].1);
     project.run(&["exec", "validator-0", "--", "trialnet", &argument], 2);
     project.run(&["inject", "--json", "run = { command = 'sh -c \"env; false\"' }"], 100);
-    let step = format!("run = 'trialnet --{LATE_TOKEN} --db=https://me:{SENT_PASSWORD}@localhost'");
+    let step = format!("run = 'ls --{LATE_TOKEN} --db=https://me:{SENT_PASSWORD}@localhost'");
     project.run_with(&[("LATE_TOKEN", LATE_TOKEN)], &["inject", &step], 100);
     project.run(&["status"], 0);
     project.run(&["status", "--json"], 0);

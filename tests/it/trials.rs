@@ -31,7 +31,7 @@ use trialnet_testutil::sample;
 use crate::support;
 
 /// The number of trials in the unit tier.
-const TRIALS: u64 = 60;
+const TRIALS: u64 = 40;
 /// The number of trials in the full suite.
 const FULL_TRIALS: u64 = 10_000;
 

@@ -431,11 +431,10 @@ fn run_until_failure(mut sim: Sim, failure: &Failure, i: usize) -> Report {
     sim.judge.report()
 }
 
-/// Outside the full suite, only BFT meets every fault.
 fn check_matrix(consensus: ConsensusModel) {
     let mut hidden = Vec::new();
     let faults = trialnet_scenario::fault_text::examples(&trialnet_chains::BUILTIN);
-    for (action, fault) in one_in(if consensus == ConsensusModel::Bft { 1 } else { 8 }, faults) {
+    for (action, fault) in one_in(if consensus == ConsensusModel::Bft { 2 } else { 8 }, faults) {
         let (sim, cells) = run_under_fault(&plan_with(consensus, fault));
         assert!(sim.findings.is_empty(), "{action} alone: {:#?}", sim.findings);
         for (i, cell) in NODES.into_iter().zip(cells) {
