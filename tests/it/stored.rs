@@ -100,6 +100,12 @@ fn the_runs_of_earlier_releases_get_their_verdicts_and_are_not_rewritten() {
 }
 
 #[test]
+fn a_comparison_of_runs_without_thresholds_succeeds() {
+    let table = unpack("3661ec18").expect("report save signers", 0);
+    assert!(table.contains("| save | signers |"), "{table}");
+}
+
+#[test]
 fn the_signers_of_an_earlier_release_become_participation() {
     let project = unpack("eb0c2330");
     let text = fs::read_to_string(project.path("signers/records.jsonl")).unwrap();

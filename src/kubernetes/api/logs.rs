@@ -273,4 +273,33 @@ mod tests {
         let text = fs_err::read_to_string(log_path(dir.path(), "a", "prepare")).unwrap();
         assert_eq!(text, "not yet\n");
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_follower_of_a_deleted_pod_does_not_read_a_replacement_with_another_name() {
+        let pod = json!({
+            "metadata": { "name": "new", "uid": "2", "labels": { crate::objects::NODE: "a" } },
+            "spec": { "containers": [{ "name": "core" }] },
+            "status": { "containerStatuses": [{ "name": "core", "containerID": "2", "state": { "running": {} } }] },
+        });
+        let (client, _) = server(move |request| match request.path.contains("watch=true") {
+            false if request.route().ends_with("/pods") => {
+                MockResponse::Json(200, json!({ "metadata": { "resourceVersion": "1" }, "items": [pod] }))
+            }
+            _ => MockResponse::Hangs,
+        });
+        let collector = Collector {
+            pods: PodWatcher::spawn(&crate::api::Api::new(client.clone()), "run", None),
+            api: Api::namespaced(client, "run"),
+            dir: PathBuf::new(),
+            stop: CancellationToken::new(),
+            teardown: CancellationToken::new(),
+            from: None,
+            followers: Mutex::default(),
+        };
+        tokio::time::sleep(Duration::from_secs(1)).await;
+
+        assert_eq!(collector.pods.pod_of("a").unwrap().name, "new");
+        assert!(collector.follower("a", "new", "core").current().is_some());
+        assert!(collector.follower("a", "old", "core").current().is_none());
+    }
 }
