@@ -10,8 +10,8 @@ use crate::command::{cargo, read_output};
 
 /// The profiles of `.ci/run`.
 const GATE: [&str; 3] = ["unit", "process", "cluster"];
-/// The profiles that no workflow runs: `record` rewrites files, and the operator's scenarios need an image that is built
-/// by hand. The unit tier judges the recordings of both.
+/// The profiles that no workflow runs: the others inherit from `default`, `record` rewrites files, and the operator's
+/// scenarios need an image that is built by hand.
 const MANUAL: [&str; 3] = ["default", "record", "operator-scenarios"];
 
 fn read(path: &str) -> String {
