@@ -51,6 +51,7 @@ jobs:
           - { task: full local, as_root: true }
           - { task: full local-scenarios }
           - { task: full kind, cluster: kind, as_root: true } # One test creates a PID namespace.
+          - { task: full bad-runner, cluster: kind }
           - { task: full kind-scenarios, cluster: kind }
           - { task: full two-cluster-scenarios, cluster: kind, second_cluster: true }
           - { task: full multi-node, cluster: kind, workers: 3 }

@@ -10,7 +10,7 @@ use trialnet_observer::pod::FindClient;
 
 use crate::binary::AGENT_PATH;
 use crate::data::large_files;
-use crate::net::{file_server, gateway, monitor, relay};
+use crate::net::{file_server, gateway, monitor, policy_probe, relay};
 use crate::process::{shim, stress};
 use crate::{node_agent, run_until_terminated, runner, supervise};
 
@@ -46,6 +46,8 @@ pub enum Command {
     ServeFile(file_server::FileServerArgs),
     /// Test the connections to a network's other clusters.
     MonitorClusters(monitor::MonitorArgs),
+    /// Test whether the cluster enforces NetworkPolicies.
+    ProbePolicy(policy_probe::PolicyProbeArgs),
     /// Run a node of the built-in test chain.
     Devnode(trialnet_devnode::DevnodeArgs),
 }
@@ -71,6 +73,7 @@ impl Command {
             Self::Gateway(args) => run_until_terminated(gateway::serve(&args)),
             Self::ServeFile(args) => run_until_terminated(file_server::serve(&args)),
             Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),
+            Self::ProbePolicy(args) => run_until_terminated(policy_probe::run(&args)),
             Self::ObservePod(args) => trialnet_observer::pod::run(&args, find_client),
             Self::Devnode(args) => match trialnet_devnode::main(args) {
                 Ok(()) => ExitCode::SUCCESS,

@@ -6,6 +6,7 @@ pub mod link_probe;
 pub mod monitor;
 #[cfg(target_os = "linux")]
 pub(crate) mod netlink;
+pub mod policy_probe;
 pub mod proxy;
 pub mod reachability;
 pub mod relay;

@@ -42,7 +42,7 @@ use crate::environment::Environment;
 use crate::faults::RELEASE_TIMEOUT;
 use crate::follow::participation::start_following_participation;
 use crate::init::initialize_nodes;
-use crate::logs::READ_TIMEOUT;
+use crate::logs::read_timeout;
 use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
 use crate::publish::Listeners;
@@ -66,6 +66,8 @@ const ABORTED_READ_TIMEOUT: Ms = Ms::secs(3);
 /// How much longer the start waits for a node that has had no peer yet. The first dials of nodes that start together
 /// can all fail, and geth dials again only after 35 seconds (`dialHistoryExpiration` in its source).
 const REDIAL_TIMEOUT: Ms = Ms::secs(45);
+/// How much longer than `timeouts.start` the preparation may take, so that a job that times out can report its output.
+const JOB_REPORT_TIME: Ms = Ms::secs(2);
 /// The interval for renewing the faults' leases; a fault whose lease is not renewed for ten seconds is reverted.
 const RENEW_INTERVAL: Ms = Ms::secs(2);
 
@@ -213,7 +215,7 @@ impl RunDriver {
                 self.read_logs(if self.abort.is_cancelled() {
                     ABORTED_READ_TIMEOUT
                 } else {
-                    READ_TIMEOUT
+                    read_timeout(&self.plan)
                 })
                 .await;
             }
@@ -390,8 +392,9 @@ impl RunDriver {
         let listeners = Listeners::bind(&self.plan.network.published).await?;
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         deployer.prepare_environment().await?;
-        let preparation = Box::pin(prepare(&self.plan, self.chain, deployer, engine));
-        let prepared = timeout(limit.duration(), preparation).await;
+        // The futures outlive their timeouts, so that the backend can tell what they are waiting for.
+        let mut preparation = Box::pin(prepare(&self.plan, self.chain, deployer, engine));
+        let prepared = timeout((limit + JOB_REPORT_TIME).duration(), &mut preparation).await;
         let mut prepared = prepared.map_err(|_| late_in_backend("preparation did not finish"))??;
 
         let scratch = prepared
@@ -415,7 +418,8 @@ impl RunDriver {
         let dialer = in_cluster
             .map(|observer| deployer.add_observer(&observer))
             .transpose()?;
-        let applied = timeout(limit.duration(), deployer.apply(&specs)).await;
+        let mut applying = deployer.apply(&specs);
+        let applied = timeout(limit.duration(), &mut applying).await;
         let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
         if let Some(path) = &self.plan.network.data.state_dir {
             deployer.protect_state(&self.plan, &specs, path).await?;
@@ -584,7 +588,8 @@ impl RunDriver {
             let versions = read_versions(network).await;
             if should_hold || self.coordinator.is_any_held() {
                 if is_complete {
-                    kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
+                    kill.run_until_cancelled(Box::pin(self.read_logs(read_timeout(&self.plan))))
+                        .await;
                 }
                 final_verdict = Some(self.engine.verdict().await);
                 self.hold(network).await;
@@ -599,7 +604,8 @@ impl RunDriver {
             if is_complete {
                 kill.run_until_cancelled(Box::pin(shut_down(network, self.shutdown_limits())))
                     .await;
-                kill.run_until_cancelled(Box::pin(self.read_logs(READ_TIMEOUT))).await;
+                kill.run_until_cancelled(Box::pin(self.read_logs(read_timeout(&self.plan))))
+                    .await;
                 let saved = kill.run_until_cancelled(Box::pin(self.save_state(network))).await;
                 self.record_save_failure(saved.or_else(|| self.plan.network.data.save.is_none().then_some(Ok(()))));
             }

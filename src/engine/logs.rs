@@ -23,11 +23,16 @@ use trialnet_tasks::join_all;
 use crate::backend::Nodes;
 use crate::dispatcher::EngineHandle;
 
-/// The timeout for fetching and searching all log lines that the nodes have written so far.
-pub(super) const READ_TIMEOUT: Ms = Ms::secs(120);
+/// The least timeout for fetching and searching all log lines that the nodes have written so far.
+const READ_TIMEOUT: Ms = Ms::secs(120);
 
 /// The interval at which the logs are searched while a step waits for a line.
 const TRIGGER_INTERVAL: Ms = Ms(10);
+
+/// Returns the timeout for fetching and searching all log lines that the nodes have written so far.
+pub(super) fn read_timeout(plan: &Plan) -> Ms {
+    READ_TIMEOUT.max(plan.timeouts.start)
+}
 
 /// Searches the nodes' logs for expected lines and fatal errors during a run.
 pub(super) struct Logs {
@@ -252,10 +257,10 @@ impl Logs {
 
     /// If `expect` is an `expect.log` with `within`, waits for its deadline and then searches all remaining log lines.
     /// Never resolves, because the judge decides when the step ends.
-    pub(super) async fn read_at_deadline(&self, step: usize, expect: &Expect) -> ! {
+    pub(super) async fn read_at_deadline(&self, plan: &Plan, step: usize, expect: &Expect) -> ! {
         if let (Condition::Log(_), Window::Within(within)) = (&expect.condition, expect.window) {
             tokio::time::sleep(within.duration()).await;
-            self.read_to_end(Some(step), READ_TIMEOUT).await;
+            self.read_to_end(Some(step), read_timeout(plan)).await;
         }
         std::future::pending().await
     }

@@ -407,7 +407,7 @@ impl StepRunner {
         }
         tokio::select! {
             result = self.network.wait_for_judgment(step) => result,
-            never = self.network.logs.read_at_deadline(step, expect) => match never {},
+            never = self.network.logs.read_at_deadline(&self.network.plan, step, expect) => match never {},
             never = Box::pin(follow_packet(&self.network, &self.environment, step, expect)) => match never {},
             never = poll_for_expectation(&self.network, step, expect) => match never {},
         }

@@ -18,6 +18,8 @@ use crate::view::nodes::{NodeId, NodeTrack};
 
 /// How long before a stall a fatal error may be logged and still explain it. The last height is observed with a delay.
 const FATAL_LINE_LEAD: Ms = Ms::secs(5);
+/// The most warnings of Kubernetes that a finding quotes. `events.jsonl` has all.
+const MAX_POD_WARNINGS: usize = 4;
 
 /// Converts a finding to its public form.
 pub(crate) fn to_finding(view: &View, entry: &FindingEntry) -> Finding {
@@ -91,7 +93,26 @@ pub(crate) fn rank_findings(view: &View, mut entries: Vec<FindingEntry>) -> Vec<
         lines.append(&mut first.diagnosis);
         first.diagnosis = lines;
     }
+    if let Some((first, entry)) = findings.first_mut().zip(entries.first()) {
+        let mut lines = describe_pod_warnings(view, &entry.draft);
+        first.diagnosis.append(&mut lines);
+    }
     findings
+}
+
+/// Describes the recent warnings of Kubernetes about the finding's node, or about any node if it names none.
+fn describe_pod_warnings(view: &View, draft: &DraftFinding) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (node, reason, message) in view.pod_warnings.near(draft.since) {
+        if draft.node.is_none_or(|named| named == node) && !draft.observed.contains(message) {
+            lines.push(format!(
+                "{}: Kubernetes reported {reason}: {message}",
+                view.nodes[node].name()
+            ));
+        }
+    }
+    lines.truncate(MAX_POD_WARNINGS);
+    lines
 }
 
 /// Describes what was different about the node of `finding`, and the block after which its state differs.

@@ -29,6 +29,7 @@ pub(crate) mod logs;
 mod membership;
 pub(crate) mod nodes;
 mod participation;
+mod pod_warnings;
 mod queries;
 mod quiet_period;
 pub(crate) mod quorum;
@@ -60,6 +61,7 @@ use crate::view::logs::Logs;
 use crate::view::membership::Memberships;
 use crate::view::nodes::{NodeId, Nodes};
 use crate::view::participation::Participation;
+use crate::view::pod_warnings::PodWarnings;
 use crate::view::quorum::Quorum;
 use crate::view::quorum::inputs::QuorumInputs;
 use crate::view::quorum_calculator::QuorumCalculator;
@@ -89,6 +91,7 @@ pub struct View {
     pub(crate) results: std::collections::BTreeMap<usize, serde_json::Value>,
     pub(crate) inputs: Inputs,
     pub(crate) logs: Logs,
+    pub(crate) pod_warnings: PodWarnings,
     pub(crate) txs: Txs,
     pub(crate) double_signs: DoubleSigns,
     pub(crate) participation: Participation,
@@ -107,6 +110,7 @@ impl View {
         let nodes = Nodes::new(plan);
         Self {
             run: Run::new(plan),
+            pod_warnings: PodWarnings::default(),
             chain: Chain::new(plan, &nodes),
             nodes,
             quorum: Quorum::default(),

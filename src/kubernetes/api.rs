@@ -1,8 +1,8 @@
 //! API server calls, with timeouts and retries that depend on the cause of the failure.
 //!
 //! The client must have kube's own retries disabled (`Config::default_retry = false`): they would silently repeat a
-//! permanent failure for minutes. This module retries only transient failures, with exponential backoff and an overall
-//! timeout.
+//! permanent failure for minutes. This module retries only transient failures, with exponential backoff, until the
+//! client's [`Limit`].
 
 pub mod access;
 pub(crate) mod deletions;
@@ -35,16 +35,16 @@ use trialnet_model::{Ms, NodeName, Removal};
 
 use self::failure::{AttemptError, Operation, Verb, retry_after};
 pub use self::failure::{Cause, Failure};
+use crate::Limit;
 use crate::objects::{self, MANAGER};
 pub use crate::objects::{Kind, Manifest};
 use crate::provider::{self, Cluster};
+use crate::waits::Waits;
 
 /// How many objects are applied or deleted concurrently; each uses one connection (HTTP/1.1).
 pub(crate) const CONCURRENCY: usize = 20;
-/// Timeout for one attempt at an API server call.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The default timeout for an API call including its retries; short enough to detect an outage within 15 s.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(12);
+/// Timeout for the discovery of the kinds.
+const TOTAL_TIMEOUT: Duration = Limit::DEFAULT.duration();
 /// The delay before the first retry of an API server call; it doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest delay between retries of a call, unless the API server requests a longer one.
@@ -57,7 +57,8 @@ const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Api {
     client: Client,
     context: Option<String>,
-    total_timeout: Duration,
+    limit: Limit,
+    waits: Waits,
 }
 
 impl Api {
@@ -67,15 +68,24 @@ impl Api {
         Self {
             client,
             context: None,
-            total_timeout: TOTAL_TIMEOUT,
+            limit: Limit::DEFAULT,
+            waits: Waits::default(),
         }
     }
 
-    /// Connects to a cluster, and checks that its API server responds within `timeout` and has a supported version.
-    pub(crate) async fn connect(cluster: &Cluster, timeout: Duration) -> Result<Self, InfraError> {
+    /// Connects to a cluster, and checks that its API server responds and has a supported version. Each call has this
+    /// `limit`, and is among the `waits` while it is in progress.
+    pub(crate) async fn connect(cluster: &Cluster, limit: Limit, waits: Waits) -> Result<Self, InfraError> {
         let client = Box::pin(cluster.client()).await?;
-        provider::supported_version(&client, timeout).await?;
-        Ok(Self::new(client).in_context(&cluster.context))
+        let _wait = waits.begin_request("respond");
+        Box::pin(provider::supported_version(&client, limit)).await?;
+        let context = Some(cluster.context.clone());
+        Ok(Self {
+            client,
+            context,
+            limit,
+            waits,
+        })
     }
 
     /// Sets the kubeconfig context that is shown in suggested kubectl commands.
@@ -87,13 +97,23 @@ impl Api {
         }
     }
 
-    /// Returns a copy of this client in which each call, including its retries, is limited to `total_timeout`.
+    /// Returns a copy of this client in which each call, including its retries, has this `limit`.
     #[must_use]
-    pub fn with_timeout(&self, total_timeout: Duration) -> Self {
+    pub fn with_timeout(&self, limit: impl Into<Limit>) -> Self {
         Self {
-            total_timeout,
+            limit: limit.into(),
             ..self.clone()
         }
+    }
+
+    /// Returns how long a call, or another wait for this cluster, may take.
+    pub(crate) const fn limit(&self) -> Limit {
+        self.limit
+    }
+
+    /// Returns the operations that the run is waiting for.
+    pub(crate) const fn waits(&self) -> &Waits {
+        &self.waits
     }
 
     /// Returns the underlying client, for streams. The caller must set timeouts.
@@ -153,10 +173,10 @@ impl Api {
     }
 
     /// Applies a ResourceQuota that has limits, and waits until its controller has copied them into its status. Until
-    /// then, admission ignores them. Fails with [`Cause::Busy`] after the client's total timeout.
+    /// then, admission ignores them. Fails with [`Cause::Busy`] after the client's limit.
     pub(crate) async fn enforce_quota(&self, quota: &Manifest) -> Result<(), Failure> {
         self.apply_one(quota).await?;
-        let deadline = Instant::now() + self.total_timeout;
+        let deadline = Instant::now() + self.limit.duration();
         while Instant::now() < deadline {
             let stored = self.get::<ResourceQuota>(quota.namespace(), quota.name()).await?;
             if stored.and_then(|stored| stored.status?.hard).is_some() {
@@ -164,8 +184,7 @@ impl Api {
             }
             tokio::time::sleep(QUOTA_POLL_INTERVAL).await;
         }
-        let timeout = Ms::from(self.total_timeout);
-        let message = format!("the quota controller did not enforce the quota within {timeout}");
+        let message = format!("the quota controller did not enforce the quota within {}", self.limit);
         Err(on_object(Verb::Apply, quota).failure(self.context(), Cause::Busy, message))
     }
 
@@ -296,17 +315,25 @@ impl Api {
     /// Deletes or evicts a pod. The request names the pod's UID, so it cannot affect a later pod of the same name.
     pub(crate) async fn remove_pod(&self, pod: &watch::Pod, how: Removal) -> Result<(), Failure> {
         let whole_seconds = |grace: Ms| u32::try_from(grace.0.div_ceil(1000)).unwrap_or(u32::MAX).max(1);
-        let params = DeleteParams {
-            grace_period_seconds: match how {
-                Removal::Evict => return self.evict(&pod.namespace, &pod.name, &pod.uid).await,
-                Removal::Delete { grace } => grace.map(whole_seconds),
-                Removal::Force => Some(0),
-            },
-            ..only_if(Some(pod.uid.clone()), None)
+        let delete = async |grace_period_seconds| {
+            let params = DeleteParams {
+                grace_period_seconds,
+                ..only_if(Some(pod.uid.clone()), None)
+            };
+            self.delete::<Pod>(Some(&pod.namespace), &pod.name, &params)
+                .await
+                .map(drop)
         };
-        self.delete::<Pod>(Some(&pod.namespace), &pod.name, &params)
-            .await
-            .map(drop)
+        let removed = match how {
+            Removal::Evict => self.evict(&pod.namespace, &pod.name, &pod.uid).await,
+            Removal::Delete { grace } => delete(grace.map(whole_seconds)).await,
+            Removal::Force => delete(Some(0)).await,
+        };
+        match removed {
+            // An attempt whose response was lost has removed the pod.
+            Err(failure) if failure.was_retried && matches!(failure.cause, Cause::Conflict | Cause::Missing) => Ok(()),
+            removed => removed,
+        }
     }
 
     /// Evicts the pod with this name and UID.
@@ -348,7 +375,7 @@ impl Api {
         Box::pin(self.send_with_retries(operation, request(path)))
     }
 
-    /// Sends a request, and retries it until it succeeds, fails permanently, or the client's total timeout expires.
+    /// Sends a request, and retries it until it succeeds, fails permanently, or the client's limit expires.
     async fn send_with_retries(
         &self,
         operation: &Operation<'_>,
@@ -356,40 +383,34 @@ impl Api {
     ) -> Result<Box<RawValue>, Failure> {
         let failure = |cause, message| operation.failure(self.context(), cause, message);
         let request = request.map_err(|error| failure(Cause::Invalid, error.to_string()))?;
-        let deadline = Instant::now() + self.total_timeout;
+        let _wait = self.waits.begin_request(&operation.action());
         let backoff = ExponentialBuilder::new()
             .with_min_delay(INITIAL_BACKOFF)
             .with_max_delay(MAX_BACKOFF)
             .without_max_times();
-        let attempt = || {
-            let left = deadline.saturating_duration_since(Instant::now());
-            Box::pin(self.attempt(operation.verb, request.clone(), left.min(ATTEMPT_TIMEOUT)))
-        };
-        let mut attempts = 1;
-        let result = attempt
+        let (mut retries, mut last) = (0, None);
+        let retrying = (|| Box::pin(self.attempt(operation.verb, request.clone())))
             .retry(backoff)
-            .adjust(|error, delay| {
-                let delay = delay?.max(error.retry_after?);
-                (Instant::now() + delay < deadline).then_some(delay)
-            })
+            .adjust(|error, delay| Some(delay?.max(error.retry_after?)))
             .notify(|error, delay| {
-                attempts += 1;
                 tracing::debug!("{operation}: {}; retrying in {delay:?}", error.message);
-            })
-            .await;
-        result.map_err(|AttemptError { cause, message, .. }| match attempts {
-            1 => failure(cause, message),
-            _ => failure(cause, format!("{message} (tried {attempts} times)")),
-        })
+                retries += 1;
+                last = Some((error.cause, error.message.clone()));
+            });
+        let result = tokio::time::timeout(self.limit.duration(), retrying).await;
+        let limit = self.limit;
+        let mut failed = match (result, last) {
+            (Ok(Ok(body)), _) => return Ok(body),
+            (Ok(Err(error)), _) => failure(error.cause, error.message),
+            (Err(_), Some((cause, last))) => failure(cause, format!("{last} (retried until {limit} had passed)")),
+            (Err(_), None) => failure(Cause::Unreachable, format!("no response within {limit}")),
+        };
+        failed.was_retried = retries > 0;
+        Err(failed)
     }
 
     /// Sends a request once. Decodes the HTTP response itself, because an overloaded server may return no `Status`.
-    async fn attempt(
-        &self,
-        verb: Verb,
-        request: Request<Vec<u8>>,
-        timeout: Duration,
-    ) -> Result<Box<RawValue>, AttemptError> {
+    async fn attempt(&self, verb: Verb, request: Request<Vec<u8>>) -> Result<Box<RawValue>, AttemptError> {
         let exchange = async {
             let response = self.client.send(request.map(Body::from)).await?;
             let status = response.status();
@@ -397,9 +418,7 @@ impl Api {
             let bytes = response.into_body().collect_bytes().await?;
             Ok((status, wait, bytes))
         };
-        let late = |_| AttemptError::transient(Cause::Unreachable, format!("no response within {}", Ms::from(timeout)));
-        let response = tokio::time::timeout(timeout, exchange).await.map_err(late)?;
-        let (status, wait, body) = response.map_err(|error| AttemptError::from_connection(&error))?;
+        let (status, wait, body) = exchange.await.map_err(|error| AttemptError::from_connection(&error))?;
         if !status.is_success() {
             return Err(AttemptError::from_response(verb, status, wait, &body));
         }

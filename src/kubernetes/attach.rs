@@ -37,10 +37,9 @@ use crate::api::{Api, Cause};
 use crate::faults::agents::NodeAgents;
 use crate::lifecycle::node_agents::{self, Source};
 use crate::objects::RunScope;
-use crate::provider;
 use crate::run::{KubernetesOptions, Run, RunPods, UserObjects};
 
-/// Timeout for the initial pod listing.
+/// How long the initial listing of the pods may take before a single request looks for the cause.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many links are probed at startup, to check that the attached pods can reach each other.
 const SAMPLE_LINKS: usize = 8;
@@ -76,19 +75,14 @@ impl Attached {
 
     /// Connects to the cluster, and checks the permissions and that the namespace exists.
     async fn connect(&self) -> Result<Api, InfraError> {
-        let KubernetesOptions {
-            settings,
-            flags,
-            features,
-            ..
-        } = &self.run.options;
+        let KubernetesOptions { flags, features, .. } = &self.run.options;
         self.run.check_in_progress()?;
         if flags.create {
             let message = "`--create` creates an empty cluster, which has no pods to attach to";
             return Err(InfraError::new(InfraCode::ClusterConfig, message).with_help("remove the flag"));
         }
-        let cluster = provider::choose_async(settings, flags).await?;
-        let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
+        let cluster = self.run.choose_cluster().await?;
+        let api = self.run.connect(&cluster).await?;
         let namespace = &self.attach.namespace;
         access::require(&api, Activity::Attach(namespace), features).await?;
         match api.get::<v1::Namespace>(None, namespace).await {
@@ -272,12 +266,13 @@ async fn watch_pods(api: &Api, attach: &Attach, nodes: Vec<NodeName>) -> Result<
         watcher.add_group(PodGroup::new(selector, nodes, nodes.len())?);
     }
     let synced = watcher.wait_until(SYNC_TIMEOUT, |view| view.synced.ok_or("no response"));
-    let synced = synced.await;
-    if synced.is_err() {
+    if synced.await.is_err() {
         // The watch only retries. A single request fails with the cause and its code.
         api.list::<k8s_openapi::api::core::v1::Pod>(Some(&attach.namespace), &attach.selector)
             .await?;
     }
+    let synced = watcher.wait_until(api.limit().duration(), |view| view.synced.ok_or("no response"));
+    let synced = synced.await;
     let failure = format!("cannot list the pods of {}", attach.namespace);
     synced.context(InfraCode::ClusterUnreachable, failure)?;
     watcher.with_view(|view| check_groups(api, attach, &parts, view))?;

@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use trialnet_agent::RUN_VARIABLE;
-use trialnet_model::Ms;
 use trialnet_tasks as tasks;
+
+use crate::Limit;
 
 /// How many trailing characters of stderr an error includes.
 const STDERR_TAIL: usize = 2000;
@@ -32,7 +33,7 @@ enum Reason {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("timed out after {0}")]
-    TimedOut(Ms),
+    TimedOut(Limit),
     #[error("{0}")]
     Exited(ExitStatus),
     #[error("cannot write its stdin: {0}")]
@@ -44,12 +45,12 @@ type StdinWriter = Box<dyn FnOnce(File) -> io::Result<()> + Send>;
 /// A host command, such as `docker ps`, that is prepared but not started yet.
 pub(crate) struct Invocation {
     command: Command,
-    timeout: Duration,
+    timeout: Limit,
     stdin: Option<StdinWriter>,
 }
 
 impl Invocation {
-    /// Prepares to run `binary`, which is looked up on PATH.
+    /// Prepares to run `binary`, which is looked up on PATH. It may take `timeout`, or `timeouts.start` if that is longer.
     pub(crate) fn new(binary: &str, args: &[&str], timeout: Duration) -> Self {
         let mut command = Command::new(binary);
         command
@@ -60,7 +61,7 @@ impl Invocation {
         command.args(args).process_group(0).kill_on_drop(true);
         Self {
             command,
-            timeout,
+            timeout: Limit::of_command(timeout),
             stdin: None,
         }
     }
@@ -81,10 +82,10 @@ impl Invocation {
     /// Runs the command and returns its stdout.
     pub(crate) async fn output(mut self) -> Result<String, CommandError> {
         let (timeout, mut stderr) = (self.timeout, Vec::new());
-        let reason = match tokio::time::timeout(timeout, self.run(&mut stderr)).await {
+        let reason = match tokio::time::timeout(timeout.duration(), self.run(&mut stderr)).await {
             Ok(Ok(stdout)) => return Ok(stdout),
             Ok(Err(reason)) => reason,
-            Err(_) => Reason::TimedOut(timeout.into()),
+            Err(_) => Reason::TimedOut(timeout),
         };
         let command = self.command.as_std();
         let words = std::iter::once(command.get_program()).chain(command.get_args());

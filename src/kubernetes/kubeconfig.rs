@@ -5,6 +5,7 @@
 //! `docs/reference/kubernetes.md` lists the differences from kubectl that remain.
 
 mod proxy;
+mod response_timeout;
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal};
@@ -29,15 +30,15 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_tasks as tasks;
 
 pub(super) use self::proxy::Proxy;
+use crate::Limit;
 
 /// The name of the context that stands for the service account of trialnet's own pod.
 pub const IN_CLUSTER: &str = "in-cluster";
 /// The default kubeconfig, relative to the home directory.
 const DEFAULT_FILE: &str = ".kube/config";
 
-/// Timeout for connecting to the API server. It is shorter than [`super::provider::API_SERVER_TIMEOUT`], so that the
-/// error names the cause.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the handshake that identifies the cluster of a desktop application.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the absolute paths of the files that kubectl would merge: `explicit` (`--kubeconfig`), else those in
 /// `KUBECONFIG`, else `~/.kube/config`. They need not exist. The list is empty if the pod's service account takes
@@ -229,7 +230,10 @@ impl Context {
         };
         // Any response follows a successful handshake.
         let response = client.send(http::Request::new(Body::empty()));
-        matches!(tokio::time::timeout(CONNECT_TIMEOUT, response).await, Ok(Ok(_)))
+        matches!(
+            tokio::time::timeout(Limit::of_command(HANDSHAKE_TIMEOUT).duration(), response).await,
+            Ok(Ok(_))
+        )
     }
 
     /// Builds an API server client without automatic retries. Runs the credential plugin, if any, but sends no request.
@@ -239,7 +243,7 @@ impl Context {
     pub(super) async fn connect(self) -> Result<Client, InfraError> {
         let message = format!("cannot use the context {} of the kubeconfig", self.name);
         let hint = self.user.exec.as_ref().and_then(|exec| exec.install_hint.clone());
-        let built = tasks::spawn_blocking(move || self.build_client()).await;
+        let built = tasks::spawn_blocking(move || self.build_client().map(response_timeout::add_to)).await;
         built.map_err(BoxError::from).flatten().map_err(|error| {
             let not_started = matches!(
                 error.downcast_ref(),
@@ -274,7 +278,8 @@ impl Context {
         let cluster = &self.cluster;
         let mut config = Config::new(self.server.clone());
         config.default_retry = false;
-        config.connect_timeout = Some(CONNECT_TIMEOUT);
+        // The timeout of the response includes the connection.
+        config.connect_timeout = None;
         config.proxy_url = self.proxy.as_ref().map(|proxy| proxy.url().clone());
         config.tls_server_name.clone_from(&cluster.tls_server_name);
         config.accept_invalid_certs = cluster.insecure_skip_tls_verify.unwrap_or(false);
@@ -346,7 +351,6 @@ where
     // Without a default, rustls panics in a user's program that also links another provider. An existing one is kept.
     drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
     let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(connector)?);
-    connector.set_connect_timeout(config.connect_timeout);
     connector.set_write_timeout(config.write_timeout);
     let http = hyper_util::client::legacy::Builder::new(TokioExecutor::new()).build::<_, Body>(connector);
     let service = ServiceBuilder::new()

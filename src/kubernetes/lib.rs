@@ -21,6 +21,7 @@ mod faults;
 pub mod image;
 mod kubeconfig;
 mod lifecycle;
+mod limit;
 mod local_cluster;
 mod managed;
 pub mod objects;
@@ -31,6 +32,7 @@ mod room;
 mod router;
 mod run;
 mod suite_cluster;
+mod waits;
 pub mod workers;
 
 #[cfg(test)]
@@ -46,6 +48,7 @@ pub use self::container_engine::read_image_id;
 pub use self::faults::agents::check_installed as check_installed_agents;
 pub use self::faults::capabilities;
 pub use self::lifecycle::{dry_run, gc, kube_nodes, node_agents, reaper, teardown};
+pub use self::limit::Limit;
 pub use self::managed::Kubernetes;
 pub use self::persistence::needs_claims;
 pub use self::room::{ClusterDemand, ClusterRoom, demand, free_room, pod_requests};

@@ -350,10 +350,14 @@ impl Deployer for Kubernetes {
     }
 
     fn pending_reason(&self) -> String {
+        let wait = self.0.run.waits.describe().map(|wait| format!("trialnet is {wait}"));
         let Some(pods) = self.0.run.pods() else {
-            let job = self.0.jobs.describe_pending();
-            return job.unwrap_or_else(|| "images are still being built and loaded".to_owned());
+            let reasons = self.0.jobs.describe_pending().into_iter().chain(wait);
+            return reasons.collect::<Vec<_>>().join("; ");
         };
+        if let Some(wait) = wait {
+            return wait;
+        }
         pods.watcher
             .with_view(NamespaceView::describe_pending)
             .unwrap_or_else(|| {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 pub use created::{delete_created, ensure_kept, is_abandoned, list_created};
 use kube::Client;
 use kube::config::Kubeconfig;
-pub(crate) use requests::with_retries;
-pub use requests::{API_SERVER_TIMEOUT, server_version, supported_version, wait_until_unreachable};
+pub use requests::{API_SERVER_TIMEOUT, server_version, supported_version};
+pub(crate) use requests::{is_absent, wait_until_absent, with_retries};
 use sha2::{Digest as _, Sha256};
 use trialnet_agent::registry::ClusterLocation;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -270,7 +270,7 @@ impl Cluster {
     }
 }
 
-/// Returns a client for a context. The client has no retries or timeouts of its own.
+/// Returns a client for a context. It fails a request whose response does not begin, and never retries one.
 ///
 /// # Errors
 /// `infra/cluster-config` if the kubeconfig cannot be used.

@@ -4,10 +4,12 @@ use k8s_openapi::api::core::v1::ResourceQuota;
 use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{Kubernetes, ObserveFrom, Plan, Provider, Resources};
 
+use crate::Limit;
 use crate::api::inspect::{self, ResourceAmount};
 use crate::api::{Api, Cause};
 use crate::objects::DEFAULT_REQUESTS;
-use crate::provider::{self, API_SERVER_TIMEOUT, Flags, IN_CLUSTER};
+use crate::provider::{self, Flags, IN_CLUSTER};
+use crate::waits::Waits;
 
 /// A mebibyte in the unit of [`ResourceAmount::memory`].
 const MEBIBYTE: u128 = 1000 << 20;
@@ -50,7 +52,7 @@ pub async fn free_room(settings: &Kubernetes, flags: &Flags) -> Option<ClusterRo
     if cluster.created && !flags.has_created(&cluster) {
         return None;
     }
-    let api = Api::connect(&cluster, API_SERVER_TIMEOUT).await.ok()?;
+    let api = Api::connect(&cluster, Limit::DEFAULT, Waits::default()).await.ok()?;
     let mut free = UNLIMITED;
     // Credentials for one namespace may not list the cluster nodes.
     if let Ok(kube_nodes) = Box::pin(inspect::kube_nodes(api.client(), &settings.patches)).await {

@@ -1,6 +1,7 @@
 //! The state that the backends for deployed and for attached pods share: a run's cluster, namespace and pods.
 
 mod created_cluster;
+mod isolation;
 mod pods;
 mod user_objects;
 
@@ -11,12 +12,13 @@ use std::time::Duration;
 
 use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::wire::token::token_digest;
 use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::Milestone;
 use trialnet_model::record::Record;
-use trialnet_model::{AgentRequirements, Ms, NodeName, Persistence, Provider};
+use trialnet_model::{AgentRequirements, Isolation, Ms, NodeName, Persistence, Provider};
 
 pub use self::created_cluster::CreatedCluster;
 pub(crate) use self::pods::RunPods;
@@ -34,10 +36,11 @@ use crate::lifecycle::{kube_nodes, lease, node_agents, teardown};
 use crate::objects::RunScope;
 use crate::objects::images::{ComponentImages, Images};
 use crate::provider::{self, Cluster, Flags};
-use crate::{image, objects};
+use crate::waits::Waits;
+use crate::{Limit, image, objects};
 
-/// How long the API server must be unresponsive before the run fails with `infra/cluster-unreachable`.
-const API_LOST_AFTER: Duration = Duration::from_secs(8);
+/// The interval for checking what the run is waiting for.
+const WAIT_POLL: Duration = Duration::from_millis(200);
 
 /// The settings of the Kubernetes backend for one run, taken from the plan and the command line.
 #[derive(Clone, Debug)]
@@ -66,7 +69,7 @@ pub struct KubernetesOptions {
     pub needs_claims: bool,
     /// The fault lease: faults are reverted automatically if trialnet does not renew them for this long.
     pub fault_lease: Ms,
-    /// Timeout for the network to start, and for an upgraded node to start again (`timeouts.start`).
+    /// Timeout for the network to start, and for each later wait for the cluster (`timeouts.start`).
     pub start: Ms,
     /// The nodes with voting power, whose pods the PodDisruptionBudget covers.
     pub voting: Vec<NodeName>,
@@ -87,6 +90,11 @@ pub struct KubernetesOptions {
 }
 
 impl KubernetesOptions {
+    /// Returns the limit of each wait for the cluster.
+    pub(crate) const fn limit(&self) -> Limit {
+        Limit::Start(self.start.duration())
+    }
+
     /// Returns the run's client for these node agents, which acts on `pods`.
     pub(crate) async fn agent_client(&self, agents: Agents, pods: &RunPods) -> Result<NodeAgents, InfraError> {
         let run = (self.run_id.as_str(), self.fault_lease);
@@ -108,6 +116,9 @@ pub(crate) struct Run {
     environment: OnceCell<Arc<Environment>>,
     pods: OnceLock<Arc<RunPods>>,
     pub(crate) agents: LazyAgents,
+    pub(crate) waits: Waits,
+    /// The task that records the `waits`, from the choice of the cluster on.
+    recording_waits: OnceLock<AbortOnDropHandle<()>>,
 }
 
 /// A cluster that is ready for a run: its API server responds, the RBAC check has passed, and the process that will
@@ -119,6 +130,10 @@ pub(crate) struct Environment {
     pub(crate) scope: RunScope,
     /// The options with which the run's lease was created, including its UID.
     lease: OnceCell<objects::Options>,
+    /// Whether the run creates pods that a NetworkPolicy isolates.
+    has_policy: bool,
+    /// Set once the cluster is known to enforce that policy.
+    isolation: OnceCell<()>,
     pub(crate) cluster: Cluster,
     pub(crate) api: Api,
     pub(crate) reaper: Arc<Reaper>,
@@ -150,7 +165,25 @@ impl Run {
             environment: OnceCell::new(),
             pods: OnceLock::new(),
             agents: LazyAgents::default(),
+            waits: Waits::default(),
+            recording_waits: OnceLock::new(),
         }
+    }
+
+    /// Chooses the cluster, which is the first thing that a run does.
+    pub(crate) async fn choose_cluster(&self) -> Result<Cluster, InfraError> {
+        Limit::extend_commands(self.options.start);
+        self.recording_waits.get_or_init(|| {
+            let recording = record_waits(self.waits.clone(), self.records.clone());
+            AbortOnDropHandle::new(trialnet_tasks::spawn(recording))
+        });
+        let _wait = self.waits.begin("checking that the cluster is on this host");
+        provider::choose_async(&self.options.settings, &self.options.flags).await
+    }
+
+    /// Connects to the API server of the run's `cluster`.
+    pub(crate) async fn connect(&self, cluster: &Cluster) -> Result<Api, InfraError> {
+        Api::connect(cluster, self.options.limit(), self.waits.clone()).await
     }
 
     /// Returns the run's cluster, ready for use. The first call selects the cluster, starts the reaper process, and
@@ -167,7 +200,7 @@ impl Run {
         self.check_in_progress()?;
         self.scope.check_settings(settings)?;
         let (cluster, reaper) = Box::pin(self.acquire_cluster()).await?;
-        let api = Api::connect(&cluster, provider::API_SERVER_TIMEOUT).await?;
+        let api = self.connect(&cluster).await?;
         let has_kube_node_faults = !options.dedicated.is_empty() || options.outages;
         // One review replaces about fifty. Another cluster may have an authorizer that denies single requests.
         let is_admin = cluster.provider != Provider::Existing && access::is_cluster_admin(&api).await?;
@@ -193,7 +226,10 @@ impl Run {
         self.record_milestone(Milestone::ClusterConnected);
         let provider = cluster.provider;
         drop(self.records.send(Record::Cluster { provider }));
+        let creates_pods = matches!(activity, Activity::Run(_) | Activity::SharedNamespace(_));
         Ok(Arc::new(Environment {
+            has_policy: creates_pods && settings.isolation != Isolation::None,
+            isolation: OnceCell::new(),
             options,
             own_namespace: self.own_namespace.clone(),
             scope: self.scope.clone(),
@@ -211,7 +247,8 @@ impl Run {
     /// Selects or creates the cluster, and starts the reaper.
     async fn acquire_cluster(&self) -> Result<(Cluster, Arc<Reaper>), InfraError> {
         let options = &self.options;
-        let mut cluster = provider::choose_async(&options.settings, &options.flags).await?;
+        let mut cluster = self.choose_cluster().await?;
+        let _wait = (cluster.created).then(|| self.waits.begin("creating the kind cluster"));
         let mut attempt = None;
         if cluster.created && !options.flags.has_created(&cluster) {
             attempt = options.created_cluster.claim();
@@ -262,6 +299,7 @@ impl Run {
         let mut setup = reaper::Setup::new(&self.options.run_id, &self.options.scenario, run_dir, cluster)?;
         setup.cluster.shared_namespace = self.scope.shared_namespace().map(str::to_owned);
         setup.cluster.is_guest = is_guest;
+        setup.limit = self.options.limit();
         setup.background_deletion = self.options.flags.background_deletion;
         let reaper = Reaper::spawn(exe, &logs.join(reaper::LOG), setup, self.records.clone()).await?;
         Ok(Arc::clone(self.reaper.get_or_init(|| reaper.into())))
@@ -318,7 +356,9 @@ impl Run {
         };
         // Without an environment, nothing can have been created.
         if self.environment.initialized() {
-            return reaper.teardown(teardown::DEFAULT_TIMEOUT).await;
+            return reaper
+                .teardown(self.options.start.duration().max(teardown::DEFAULT_TIMEOUT))
+                .await;
         }
         if let Err(error) = reaper.dismiss().await {
             tracing::debug!("{error}");
@@ -342,7 +382,7 @@ impl Environment {
     }
 
     /// Builds and loads the images for the node `specs`, and for the `later` specs that upgrades will switch to. The
-    /// first call meanwhile creates the run's lease and namespace.
+    /// first call meanwhile creates the run's lease and namespace, and then verifies the isolation on a shared cluster.
     ///
     /// Returns the settings for building the Kubernetes objects of `specs`, and the images of each spec in `later`.
     pub(crate) async fn object_options(
@@ -350,6 +390,11 @@ impl Environment {
         specs: &[NodeSpec],
         later: &[NodeSpec],
     ) -> Result<(objects::Options, Vec<ComponentImages>), InfraError> {
+        let loading = (self.cluster.provider != Provider::Existing).then(|| {
+            self.api
+                .waits()
+                .begin("building the images and loading them into the cluster")
+        });
         let own = self.options.clone();
         let mut groups = vec![specs.to_vec()];
         groups.extend(later.iter().map(|spec| vec![spec.clone()]));
@@ -393,9 +438,18 @@ impl Environment {
         let lease = self
             .lease
             .get_or_try_init(|| Box::pin(self.create_lease(options.clone())));
-        let (loaded, lease) = tokio::join!(Box::pin(built.load(&self.cluster, &images)), lease);
+        let load = async {
+            let _loading = loading;
+            built.load(&self.cluster, &images).await
+        };
+        let (loaded, lease) = tokio::join!(Box::pin(load), lease);
         loaded?;
         options.lease_uid.clone_from(&lease?.lease_uid);
+        // A local cluster has no other team's workloads, and minikube's default network ignores policies.
+        if self.cluster.provider == Provider::Existing && self.has_policy {
+            let verify = || Box::pin(isolation::verify(self, &options));
+            self.isolation.get_or_try_init(verify).await?;
+        }
         Ok((options, images.split_off(1)))
     }
 
@@ -466,10 +520,17 @@ impl Environment {
     }
 }
 
-/// Resolves with an error when the API server has stopped responding.
-pub(crate) async fn wait_until_unreachable(api: &Api) -> InfraError {
-    let error = Box::pin(provider::wait_until_unreachable(api.client(), API_LOST_AFTER)).await;
-    in_context(error, api.context())
+/// Records what the run is waiting for, whenever that changes. Never returns.
+async fn record_waits(waits: Waits, records: mpsc::UnboundedSender<Record>) {
+    let mut recorded = None;
+    loop {
+        tokio::time::sleep(WAIT_POLL).await;
+        let reason = waits.describe();
+        if reason != recorded {
+            recorded.clone_from(&reason);
+            drop(records.send(Record::BackendWaiting { reason }));
+        }
+    }
 }
 
 /// Names the kubeconfig `context` in an error, unless it is unknown or the error names it already.

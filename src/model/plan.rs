@@ -150,7 +150,7 @@ impl Outcome {
 
 /// The time that a pod's removal is expected to take at most, in addition to its grace period.
 pub const REMOVAL_TIME: Ms = Ms::secs(15);
-/// How long trialnet keeps trying to open a port-forward on a busy cluster.
+/// The least time for which trialnet keeps trying to open a port-forward on a busy cluster.
 pub const PORT_FORWARD_TIMEOUT: Ms = Ms::secs(30);
 /// How long a drain retries evictions that a PodDisruptionBudget blocks.
 pub const DRAIN_TIMEOUT: Ms = Ms::secs(30);

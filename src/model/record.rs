@@ -102,6 +102,20 @@ pub enum Record {
         /// What the pod is waiting for, as a phrase; `None` once its containers run.
         reason: Option<String>,
     },
+    /// The operation that the backend is waiting for has changed. The judge ignores it.
+    BackendWaiting {
+        /// The operation, as a phrase such as "loading the images"; `None` if there is none.
+        reason: Option<String>,
+    },
+    /// Kubernetes has reported a warning about a node's pod, such as a failed probe.
+    PodWarning {
+        /// The node that the pod runs.
+        node: NodeName,
+        /// The reason of the event, such as `Unhealthy`.
+        reason: String,
+        /// The message of the event.
+        message: String,
+    },
     /// The network is ready: the chain has a block, and every started node responds. Reports count time from here.
     Ready,
     /// A step was sent to the run, and is now the last step of its plan.
@@ -682,6 +696,8 @@ impl Record {
             | Self::Milestone(_)
             | Self::Cluster { .. }
             | Self::PodWaiting { .. }
+            | Self::BackendWaiting { .. }
+            | Self::PodWarning { .. }
             | Self::Supervisor { .. }
             | Self::Observer { .. }
             | Self::Log { .. }

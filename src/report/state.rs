@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indexmap::IndexMap;
 use trialnet_model::record::{
-    Event, FaultState, Milestone, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
+    Event, FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Finding};
 use trialnet_model::{Capability, Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
@@ -24,8 +24,8 @@ pub struct RunState {
     pub is_held: bool,
     /// The type of the cluster; `None` until the backend has connected to one.
     pub(crate) provider: Option<Provider>,
-    /// Whether the backend is building and loading the images.
-    pub(crate) is_loading_images: bool,
+    /// The operation that the backend is waiting for, such as a slow request to the API server.
+    pub(crate) backend_wait: Option<String>,
     pub(crate) nodes: IndexMap<NodeName, NodeStatus>,
     /// The faults that are active or whose revert is not verified, in the order of their injection.
     pub(crate) active_faults: IndexMap<String, ActiveFault>,
@@ -107,7 +107,7 @@ impl RunState {
             ready: None,
             is_held: false,
             provider: None,
-            is_loading_images: false,
+            backend_wait: None,
             nodes: plan.network.nodes.iter().map(initial_status).collect(),
             active_faults: IndexMap::new(),
             verified_faults: BTreeSet::new(),
@@ -151,13 +151,12 @@ impl RunState {
             Record::Cluster { provider } => {
                 self.provider.get_or_insert(*provider);
                 let starts_nodes = self.plan.network_has(Capability::StartedByRun);
-                self.is_loading_images = *provider != Provider::Existing && starts_nodes;
                 for node in self.nodes.values_mut().filter(|_| starts_nodes) {
                     node.pod_wait
                         .get_or_insert_with(|| "waiting for the pod to be created".to_owned());
                 }
             }
-            Record::Milestone(Milestone::ImagesLoaded | Milestone::ObjectsApplied) => self.is_loading_images = false,
+            Record::BackendWaiting { reason } => self.backend_wait.clone_from(reason),
             Record::StepSent(sent) => _ = self.plan.add_step(sent),
             Record::DoubleSign { validator, .. } => _ = self.double_signers.insert(validator.clone()),
             Record::Step { step, state } if !self.is_remote_step(*step) => self.apply_step(*step, state),

@@ -80,13 +80,14 @@ impl RunState {
             self.describe_faults().join("; ")
         };
         lines.extend([format!("  nodes   {}", self.heights()), format!("  faults  {faults}")]);
+        lines.extend((self.backend_wait.iter()).map(|reason| format!("  {}", strip_controls(reason))));
         lines
     }
 
     /// Describes what the starting nodes are waiting for, in one line for each reason.
     pub(crate) fn waits(&self) -> Vec<String> {
-        if self.is_loading_images {
-            return vec!["building the images and loading them into the cluster".to_owned()];
+        if let Some(reason) = &self.backend_wait {
+            return vec![strip_controls(reason).to_string()];
         }
         let mut by_reason: IndexMap<&str, Vec<&str>> = IndexMap::new();
         for (name, node) in self.nodes.iter().filter(|_| self.phase() == Some(Phase::Starting)) {
@@ -253,6 +254,23 @@ mod tests {
                 "  validator-3: waiting for the first block",
             ]
         );
+    }
+
+    #[test]
+    fn a_wait_of_the_backend_is_shown_in_every_phase() {
+        for phase in [Phase::Preparing, Phase::Starting, Phase::Running] {
+            let reason = Some("waiting for the API server to respond".to_owned());
+            let mut records = vec![
+                sample::at(0, Record::Phase(phase)),
+                sample::at(10, Record::BackendWaiting { reason }),
+            ];
+            let frame = state_after(&sample::plan(), records.clone()).frame();
+            assert_eq!(frame.last().unwrap(), "  waiting for the API server to respond");
+
+            records.push(sample::at(20, Record::BackendWaiting { reason: None }));
+            let frame = state_after(&sample::plan(), records).frame();
+            assert!(!frame.concat().contains("API server"), "{frame:?}");
+        }
     }
 
     #[test]

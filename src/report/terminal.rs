@@ -174,6 +174,7 @@ impl NetworkReporter {
                         | Record::Milestone(_)
                         | Record::Cluster { .. }
                         | Record::PodWaiting { .. }
+                        | Record::BackendWaiting { .. }
                 );
                 self.show_status(is_urgent);
             }

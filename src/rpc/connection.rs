@@ -13,11 +13,11 @@ use reqwest::header::HeaderMap;
 use reqwest::{ClientBuilder, RequestBuilder, StatusCode, Url};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use trialnet_model::Ms;
 use trialnet_model::definition::query::{Request, Tls};
 use trialnet_model::error::with_causes;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 use trialnet_tasks as tasks;
 
 use crate::endpoint::{Endpoint, NodeAccess, PortForwardStatus};
@@ -65,7 +65,7 @@ impl Client {
             tls: None,
             timeout: timeout.duration(),
             port_forward: endpoint.port_forward,
-            port_forward_timeout: PORT_FORWARD_TIMEOUT,
+            port_forward_timeout: None,
             node: endpoint.node,
         }
     }
@@ -146,7 +146,8 @@ pub struct Connection {
     /// The port-forward to the node, if the node does not run on the host.
     port_forward: Option<PortForwardStatus>,
     /// How long a request waits for the port-forward to respond. That time does not count against `timeout`.
-    port_forward_timeout: Ms,
+    /// `None` for the port-forward's own limit.
+    port_forward_timeout: Option<Ms>,
     pub(crate) node: Option<Arc<dyn NodeAccess>>,
 }
 
@@ -287,7 +288,7 @@ impl Connection {
     /// Returns this transport for requests that are repeated anyway. They wait for a stalled port-forward only about as
     /// long as for the node.
     pub(crate) fn for_polling(mut self) -> Self {
-        self.port_forward_timeout = MIN_PORT_FORWARD_TIMEOUT.max(self.timeout.into());
+        self.port_forward_timeout = Some(MIN_PORT_FORWARD_TIMEOUT.max(self.timeout.into()));
         self
     }
 

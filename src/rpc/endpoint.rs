@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep};
-use trialnet_model::Ms;
 use trialnet_model::error::BoxError;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
+use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 use trialnet_template::Variables;
 
 use crate::ClientFactory;
@@ -78,6 +78,11 @@ pub trait PortForwardProbe: Send + Sync {
 
     /// Resolves when the port-forward's far end has responded. An error is the kind of failure, with a message.
     fn round_trip(&self) -> BoxFuture<'_, Result<(), (RpcFailure, String)>>;
+
+    /// Returns how long a request may wait for the port-forward.
+    fn limit(&self) -> Ms {
+        PORT_FORWARD_TIMEOUT
+    }
 }
 
 /// Shows whether the node or the port-forward to it has broken or delayed a request. Clones share the same status.
@@ -101,13 +106,17 @@ impl PortForwardStatus {
     /// the port-forward opens, nor during several round trips, which show that it would have delivered a response.
     ///
     /// # Errors
-    /// If the port-forward fails, or one wait for it takes longer than `limit`.
-    pub(crate) async fn wait_for_timeout(&self, timeout: Duration, limit: Ms) -> Result<(), (RpcFailure, String)> {
+    /// If the port-forward fails, or one wait for it takes longer than `limit`, which defaults to its own.
+    pub(crate) async fn wait_for_timeout(
+        &self,
+        timeout: Duration,
+        limit: Option<Ms>,
+    ) -> Result<(), (RpcFailure, String)> {
         let Some(probe) = self.probe.as_ref().and_then(Weak::upgrade) else {
             sleep(timeout).await;
             return Ok(());
         };
-        let begun = Instant::now();
+        let (begun, limit) = (Instant::now(), limit.unwrap_or_else(|| probe.limit()));
         sleep(LOCAL_CONNECT_TIME).await;
         let opened = tokio::time::timeout(limit.duration(), probe.wait_until_open(begun));
         opened.await.map_err(|_| self.explain_delay(limit))?;

@@ -7,6 +7,7 @@
 
 mod agent_failure;
 mod attached;
+mod bad_runner;
 mod cluster;
 mod clusters;
 mod components;

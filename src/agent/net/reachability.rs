@@ -61,7 +61,7 @@ fn is_blocked(to_listener: io::ErrorKind, to_node: io::ErrorKind) -> bool {
     (to_listener, to_node) != (io::ErrorKind::TimedOut, io::ErrorKind::ConnectionRefused)
 }
 
-async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out");
     timeout(TIMEOUT, TcpStream::connect(address)).await.map_err(late)?
 }

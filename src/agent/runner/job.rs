@@ -68,7 +68,12 @@ impl TaskOutput {
             Exit::Code(_) | Exit::Signal => InfraCode::JobFailed,
         };
         let (exit, cause) = (last.exit.describe(job.timeout), last.explain());
-        let message = format!("job {name} failed: `{command}` {exit}{cause}");
+        let key = if code == InfraCode::JobTimeout {
+            " (`timeouts.start`, or the job's `timeout`)"
+        } else {
+            ""
+        };
+        let message = format!("job {name} failed: `{command}` {exit}{key}{cause}");
         Err(InfraError::new(code, message))
     }
 }

@@ -52,7 +52,8 @@ impl MessageEncoder {
         let addresses = network.addresses();
         let home = addresses.nodes.get(node).and_then(|node| node.volumes.get(HOME));
         let home = home.map(|home| home.to_string_lossy()).unwrap_or_default();
-        let exec = encoder.encode_command(id, &list, &program, &home);
+        let mut exec = encoder.encode_command(id, &list, &program, &home);
+        exec.timeout = exec.timeout.max(network.plan.timeouts.start);
         let component = network.chain.layout(&network.plan.network).components.remove(0);
         let output = network.exec(node, &component, &exec).await?;
         if output.exit != Exit::Code(0) {

@@ -20,11 +20,10 @@ use crate::view::nodes::polls::{MAX_GAP, describe_cause};
 /// request (two seconds).
 const RPC_FAILURE_TIMEOUT: Ms = Ms(3000);
 
-/// How long a broken port-forward may stay down before the judge reports it. The limit is longer than the time needed
-/// to detect an unreachable API server, so that `infra/cluster-unreachable` is reported first.
-const FORWARD_LOST_TIMEOUT: Ms = Ms(15_000);
+/// How long trialnet may be unable to send a poll, for example for lack of file descriptors.
+const NOT_SENT_TIMEOUT: Ms = Ms(15_000);
 
-/// How long the judge waits for the kubelet to report why both a node and its supervisor have stopped answering.
+/// The least time for which the judge waits for the kubelet to report why a node and its supervisor are silent.
 const SUPERVISOR_TIMEOUT: Ms = Ms::secs(60);
 
 #[derive(Clone, Debug, Default)]
@@ -141,12 +140,18 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
     let Some(ready) = view.run.ready() else {
         return Evaluation::Fine;
     };
+    // Trialnet's connection gets as long to recover as a node does.
+    let settle = view.run.plan().timeouts.settle;
+    let reconnection = PORT_FORWARD_TIMEOUT.max(settle);
     let (code, mut timeout) = match streak.cause {
-        RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), FORWARD_LOST_TIMEOUT),
-        RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), FORWARD_LOST_TIMEOUT),
-        _ if node.process().is_unsupervised() => (FindingCode::Infra(InfraCode::AgentTimeout), SUPERVISOR_TIMEOUT),
+        RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), reconnection),
+        RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), NOT_SENT_TIMEOUT),
+        _ if node.process().is_unsupervised() => (
+            FindingCode::Infra(InfraCode::AgentTimeout),
+            SUPERVISOR_TIMEOUT.max(settle),
+        ),
         // The port-forward ends in the supervisor, so a silent supervisor explains this too.
-        RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), PORT_FORWARD_TIMEOUT),
+        RpcFailure::Opening => (FindingCode::Infra(InfraCode::PortForward), reconnection),
         RpcFailure::Timeout => (FindingCode::LivenessHang, RPC_FAILURE_TIMEOUT),
         RpcFailure::Refused | RpcFailure::Broken | RpcFailure::InvalidResponse => {
             (FindingCode::LivenessUnreachable, RPC_FAILURE_TIMEOUT)
@@ -192,7 +197,11 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
     } else {
         "an RPC response"
     };
-    let expected = format!("{expected} at least every {timeout}, as no active fault prevents it");
+    let key = match code {
+        FindingCode::Infra(InfraCode::PortForward | InfraCode::AgentTimeout) => " (`timeouts.settle` raises this)",
+        _ => "",
+    };
+    let expected = format!("{expected} at least every {timeout}{key}, as no active fault prevents it");
     let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
     draft.on_node(node_id).at_height(node.polls().max_height()).into()
 }

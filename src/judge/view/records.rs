@@ -171,6 +171,12 @@ impl View {
                     }
                 }
             }
+            Record::PodWarning { node, reason, message }
+                if let Some(node_id) = self.nodes.id_of(node)
+                    && self.run.closed().is_none() =>
+            {
+                self.pod_warnings.add(self.run.now(), node_id, reason, message);
+            }
             Record::LogsRead { step, gaps } => self.logs.on_read(*step, gaps),
             Record::InfraError(error) if !self.run.tolerates(error.code()) => {
                 self.on_infra_error(error.node().and_then(|name| self.nodes.id_of(name)));

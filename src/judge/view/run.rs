@@ -187,7 +187,8 @@ impl Run {
     pub(crate) fn tolerates(&self, code: InfraCode) -> bool {
         // The teardown removes the node agents and the pods at the same time, and ends the leases.
         let is_from_teardown = self.closed.is_some() && matches!(code, InfraCode::DiskLost | InfraCode::LeaseLost);
-        is_from_teardown || self.accepts_deletion(code)
+        let is_accepted_restart = code == InfraCode::ContainerKilled && self.is_disabled(Invariant::Restarts);
+        is_from_teardown || is_accepted_restart || self.accepts_deletion(code)
     }
 
     /// Whether `code` means that something other than trialnet removed a pod or the namespace, and the run must end.

@@ -218,8 +218,6 @@ const KUBE_NODES: &[Permission] = &[
     allow("pods", &["list"], "sparing the cluster nodes of other runs").scope(Scope::Cluster),
 ];
 
-/// Timeout for each `SelfSubjectAccessReview`, which checks one permission.
-const REVIEW_TIMEOUT: Duration = Duration::from_secs(8);
 const CONCURRENCY: usize = 16;
 /// The suffix of the name of the run role.
 const RUN_ROLE_SUFFIX: &str = "-run";
@@ -338,8 +336,6 @@ pub async fn find_missing(
     activity: Activity<'_>,
     features: &BTreeSet<Feature>,
 ) -> Result<Vec<MissingPermission>, InfraError> {
-    // Each review has its own timeout, so that the reviews do not share one deadline.
-    let api = &api.with_timeout(REVIEW_TIMEOUT);
     let mut reviews = Vec::new();
     for permission in activity.permissions(features) {
         for &verb in permission.verbs {
@@ -378,7 +374,7 @@ pub async fn require(api: &Api, activity: Activity<'_>, features: &BTreeSet<Feat
 
 /// Returns whether the credentials may use every verb on every resource of the cluster.
 pub(crate) async fn is_cluster_admin(api: &Api) -> Result<bool, Failure> {
-    is_allowed(&api.with_timeout(REVIEW_TIMEOUT), EVERYTHING, "*", None).await
+    is_allowed(api, EVERYTHING, "*", None).await
 }
 
 /// Fails unless all `missing` permissions for `activity` are optional.

@@ -1,4 +1,5 @@
-//! Detects that a pod of the run, or its namespace, was deleted or evicted by something other than a scenario step.
+//! Detects that a pod of the run, or its namespace, was deleted or evicted by something other than a scenario step,
+//! or that the kubelet has killed one of its containers. Also records the warnings of Kubernetes about the pods.
 //!
 //! The verdict blames a deletion, not the chain, only for failures that are recorded after that deletion. So
 //! [`Deletions::check`] is called before a node's exit is recorded.
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use trialnet_model::NodeName;
@@ -44,15 +46,20 @@ struct Tracker {
     expected: BTreeSet<String>,
     /// The nodes that a step is upgrading, so that their pods are expected to be deleted.
     replacing: BTreeSet<NodeName>,
-    /// Whether an external deletion or eviction of a pod has been detected.
+    /// Whether an external deletion, eviction or kill has been detected.
     detected: bool,
     stopped: bool,
+    /// How many of the namespace's events have been read.
+    seen_events: u64,
+    /// When the run attached to its pods; `None` if it has created them, so that all their events concern it.
+    attached_at: Option<Timestamp>,
 }
 
 impl Deletions {
     pub(crate) fn new(api: Api, pods: PodWatcher, records: mpsc::UnboundedSender<Record>) -> Self {
         let mut tracker = Tracker::default();
         pods.with_view(|view| tracker.update(view));
+        tracker.attached_at = pods.with_view(|view| view.is_attached.then(Timestamp::now));
         Self {
             api,
             pods,
@@ -109,6 +116,9 @@ impl Deletions {
     /// Records an error for each pod deletion seen so far that no step requested. Returns only after they are recorded.
     pub(crate) async fn check(&self) {
         let _reporting = self.reporting.lock().await;
+        for record in self.pods.with_view(|view| lock(&self.tracker).read_events(view)) {
+            drop(self.records.send(record));
+        }
         let deleted = self.pods.with_view(|view| lock(&self.tracker).update(view));
         let Some(first) = deleted.first() else { return };
         let namespace = &first.namespace;
@@ -159,6 +169,28 @@ impl Deletions {
 }
 
 impl Tracker {
+    /// Returns the records of the warnings and the kills that are new since the last call.
+    fn read_events(&mut self, view: &NamespaceView) -> Vec<Record> {
+        let mut records = Vec::new();
+        for event in view.new_events(&mut self.seen_events) {
+            let is_earlier = self.attached_at.is_some_and(|attached| event.time < Some(attached));
+            let Some(pod) = view.subject_of(event).filter(|_| !self.stopped && !is_earlier) else {
+                continue;
+            };
+            if let Some(error) = view.explain_kill(pod, event) {
+                self.detected = true;
+                records.push(error.into());
+            } else if event.warning {
+                records.extend(pod.node.clone().map(|node| Record::PodWarning {
+                    node,
+                    reason: event.reason.clone(),
+                    message: event.message.trim().to_owned(),
+                }));
+            }
+        }
+        records
+    }
+
     /// Updates the tracked pods. Returns those that were deleted or evicted unexpectedly since the last call.
     fn update(&mut self, view: &NamespaceView) -> Vec<Pod> {
         let mut deleted = Vec::new();

@@ -78,6 +78,8 @@ pub struct Failure {
     pub cause: Cause,
     /// The error message from the API server, or that of the failed connection.
     pub message: String,
+    /// Whether an earlier attempt has failed, which the API server may still have carried out.
+    pub(super) was_retried: bool,
     /// The verb and object of the failed call, such as `delete Pod NAME in NAMESPACE`.
     operation: String,
     /// The chain node that the call's object belongs to, if any.
@@ -135,6 +137,15 @@ pub(super) struct Operation<'a> {
 }
 
 impl Operation<'_> {
+    /// Returns the verb and the object, such as `delete Pod NAME`.
+    pub(super) fn action(&self) -> String {
+        let (verb, _) = self.verb.names();
+        match self.name {
+            "" => format!("{verb} {}", self.resource.plural),
+            name => format!("{verb} {} {name}", self.resource.kind),
+        }
+    }
+
     /// Builds a [`Failure`] of this call. `context` is the kubeconfig context for the suggested kubectl command.
     pub(super) fn failure(&self, context: Option<&str>, cause: Cause, message: impl Into<String>) -> Failure {
         let (plural, namespace) = (&self.resource.plural, self.namespace);
@@ -165,6 +176,7 @@ impl Operation<'_> {
         Failure {
             cause,
             message,
+            was_retried: false,
             operation: self.to_string(),
             node: self.node.map(str::to_owned),
             help,
@@ -174,11 +186,7 @@ impl Operation<'_> {
 
 impl fmt::Display for Operation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (verb, _) = self.verb.names();
-        match self.name {
-            "" => write!(f, "{verb} {}", self.resource.plural)?,
-            name => write!(f, "{verb} {} {name}", self.resource.kind)?,
-        }
+        f.write_str(&self.action())?;
         self.namespace.map_or(Ok(()), |namespace| write!(f, " in {namespace}"))
     }
 }

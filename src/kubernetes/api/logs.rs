@@ -37,9 +37,12 @@ pub use self::dump::dump;
 use self::follow::Follower;
 pub use self::sync::LogGap;
 use super::watch::{CrashedContainer, Event, PodError, PodWatcher};
+use crate::provider::with_retries;
 
-/// Timeout for the API server to open a log stream.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for one attempt to open a log stream. The client ends an attempt earlier unless the API server is slow.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(90);
+/// Timeout for the log of a container that has crashed. Its exit is recorded only afterwards.
+const EXIT_LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Streams the logs of a namespace into a run directory. Dropping it aborts the streams.
 #[derive(Debug)]
@@ -128,7 +131,7 @@ pub(crate) async fn exit_log(client: &Client, namespace: &str, crashed: &Crashed
             tail_lines: Some(LINES),
             ..LogParams::default()
         };
-        if let Ok(Ok(text)) = timeout(OPEN_TIMEOUT, Box::pin(api.logs(&crashed.pod, &params))).await
+        if let Ok(text) = Box::pin(with_retries(EXIT_LOG_TIMEOUT, || api.logs(&crashed.pod, &params))).await
             && !text.is_empty()
         {
             return ExitLog::from_bytes(text.as_bytes());
@@ -166,9 +169,7 @@ impl Collector {
         loop {
             let stopped = self.stop.is_cancelled();
             let (current, new_events, deleted) = pods.with_view(|view| {
-                let first = usize::try_from(written - view.dropped.min(written)).unwrap_or(0);
-                let new: Vec<Event> = view.events.iter().skip(first).cloned().collect();
-                written = view.dropped + view.events.len() as u64;
+                let new: Vec<Event> = view.new_events(&mut written).cloned().collect();
                 // The output of a relay must not become part of its node's log.
                 let current: Vec<_> = view.run_pods().filter(|pod| !pod.is_relay()).cloned().collect();
                 (current, new, view.deleted_pods[dumped..].to_vec())

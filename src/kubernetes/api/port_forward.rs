@@ -11,7 +11,7 @@
 //!
 //! A busy cluster may take seconds to open a port-forward, longer than a client's timeout. So the listener owns the
 //! attempts. Each opened port-forward goes to the most recent client, since earlier ones may have given up. A failed
-//! attempt is retried while the API server responds and reports the pod as running.
+//! attempt is retried unless the pod is down or the API server is gone.
 
 mod refusals;
 mod route;
@@ -34,17 +34,20 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::DropGuard;
 use tokio_util::task::AbortOnDropHandle;
-use trialnet_model::PORT_FORWARD_TIMEOUT;
 use trialnet_model::error::{Context as _, InfraCode, InfraError, with_causes};
 use trialnet_model::record::RpcFailure;
+use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};
 use trialnet_rpc::endpoint::{ByteStream, Endpoint, PortForwardStatus};
 use trialnet_tasks as tasks;
 
 use self::refusals::SharedProbe;
 use self::route::{Opened, Route};
+use crate::provider::is_absent;
 
-/// Timeout for one attempt to open a port-forward.
-pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for one attempt to open a port-forward. The client ends an attempt earlier unless the API server is slow.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(90);
+/// Timeout for a response through an open port-forward, after which it is replaced.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of port-forwards being opened at once per port. More would only add load to a busy cluster.
 const MAX_CONCURRENT_OPENS: usize = 4;
 /// How long a forwarded connection waits for more data from the pod after the local client has stopped sending.
@@ -87,11 +90,13 @@ impl PortForward {
 /// `infra/address` if there is no free port.
 pub fn open(client: Client, namespace: &str, pod: &str, port: u16) -> Result<PortForward, InfraError> {
     let name = pod.to_owned();
-    open_dynamic(client, namespace, port, None, move || name.clone())
+    open_dynamic(client, namespace, port, None, PORT_FORWARD_TIMEOUT, move || {
+        name.clone()
+    })
 }
 
 /// Like [`open`], but calls `pod` for each port-forward to get the pod's current name. With the `tunnel_port` of the
-/// pod's supervisor, all connections share one port-forward.
+/// pod's supervisor, all connections share one port-forward. A connection waits for up to `limit` for a busy cluster.
 ///
 /// # Errors
 /// `infra/address` if there is no free port.
@@ -100,6 +105,7 @@ pub fn open_dynamic(
     namespace: &str,
     port: u16,
     tunnel_port: Option<u16>,
+    limit: Ms,
     pod: impl Fn() -> String + Send + Sync + 'static,
 ) -> Result<PortForward, InfraError> {
     let pods = Api::namespaced(client, namespace);
@@ -108,7 +114,7 @@ pub fn open_dynamic(
         pod: pod(),
         port,
     };
-    listen(Route::new(target, tunnel_port))
+    listen(Route::new(target, tunnel_port, limit))
 }
 
 /// Listens on a free loopback port and forwards each connection along `route`.
@@ -140,7 +146,7 @@ fn listen(route: Route) -> Result<PortForward, InfraError> {
 /// # Errors
 /// A message with one of these causes: [`RpcFailure::Refused`] if the pod does not exist or is not running;
 /// [`RpcFailure::Opening`] if a busy cluster did not open the port-forward, so a retry may succeed;
-/// [`RpcFailure::PortForward`] if the API server does not respond or denies the request.
+/// [`RpcFailure::PortForward`] if there is no API server at the address, or it denies the request.
 pub async fn connect(client: Client, namespace: &str, pod: &str, port: u16) -> OpenResult {
     let target = Target {
         pods: Api::namespaced(client, namespace),
@@ -196,10 +202,16 @@ impl Target {
     /// server is unreachable.
     async fn classify_by_pod_state(&self, reason: &str) -> (RpcFailure, String) {
         let Self { pods, pod, port } = self;
-        let Ok(Ok(found)) = timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await else {
-            let reason =
-                format!("port-forward to {pod}:{port}: {reason}, and the API server did not return the pod's status");
-            return (RpcFailure::PortForward, reason);
+        let found = match timeout(POD_LOOKUP_TIMEOUT, pods.get_opt(pod)).await {
+            Ok(Ok(found)) => found,
+            Ok(Err(error)) if is_absent(&error) || is_denied(&error) => {
+                let reason = format!(
+                    "port-forward to {pod}:{port}: the API server: {}",
+                    error_message(&error)
+                );
+                return (RpcFailure::PortForward, reason);
+            }
+            _ => return self.still_opening(&format!("{reason}, and the API server did not return the pod's status")),
         };
         match found.as_ref().map(not_running_reason) {
             None => (RpcFailure::Refused, format!("pod {pod} does not exist")),
@@ -278,7 +290,7 @@ async fn accept(listener: TcpListener, route: Arc<Route>, status: PortForwardSta
                 if let Ok(Some((local, wait))) = admitted {
                     let (sender, opened) = oneshot::channel();
                     waiting.push(sender);
-                    open.spawn(forward_connection(local, opened, wait, route.target(), status.clone()));
+                    open.spawn(forward_connection(local, opened, wait, Arc::clone(&route), status.clone()));
                 }
             }
             Some(opened) = openings.join_next() => {
@@ -332,12 +344,13 @@ async fn forward_connection(
     mut local: TcpStream,
     opened: oneshot::Receiver<Opened>,
     wait: DropGuard,
-    target: Target,
+    route: Arc<Route>,
     status: PortForwardStatus,
 ) {
+    let target = route.target();
     // A failure only makes requests slower.
     drop(local.set_nodelay(true));
-    let opened = wait_for_open(opened, &target, &status).await;
+    let opened = wait_for_open(opened, &target, route.limit, &status).await;
     drop(wait);
     let result = match opened {
         Ok(connection) => relay(&mut local, connection, &target, &status).await,
@@ -351,9 +364,14 @@ async fn forward_connection(
 }
 
 /// Waits for a port-forward to open. If that is slow, stores the cause in `status` to explain a client's timeout.
-async fn wait_for_open(mut opened: oneshot::Receiver<Opened>, target: &Target, status: &PortForwardStatus) -> Opened {
+async fn wait_for_open(
+    mut opened: oneshot::Receiver<Opened>,
+    target: &Target,
+    limit: Ms,
+    status: &PortForwardStatus,
+) -> Opened {
     let late = |after: Duration| format!("not open after {} ms", after.as_millis());
-    let never = || Err(target.still_opening(&late(PORT_FORWARD_TIMEOUT.duration())));
+    let never = || Err(target.still_opening(&late(limit.duration())));
     if let Ok(opened) = timeout(SLOW_OPEN_THRESHOLD, &mut opened).await {
         return opened.unwrap_or_else(|_| never());
     }
@@ -368,7 +386,7 @@ async fn wait_for_open(mut opened: oneshot::Receiver<Opened>, target: &Target, s
         std::future::pending().await
     };
     let opened = tokio::select! {
-        opened = timeout(PORT_FORWARD_TIMEOUT.duration(), opened) => opened,
+        opened = timeout(limit.duration(), opened) => opened,
         none = diagnose => none,
     };
     let opened = opened.map_or_else(|_| never(), |opened| opened.unwrap_or_else(|_| never()));
@@ -610,7 +628,7 @@ mod tests {
             (
                 connection_reset,
                 connection_reset,
-                RpcFailure::PortForward,
+                RpcFailure::Opening,
                 "did not return the pod's status",
             ),
             (not_found, not_found, RpcFailure::Refused, "pod a-0 does not exist"),

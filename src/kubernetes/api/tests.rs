@@ -217,23 +217,43 @@ async fn permanent_failures_are_not_retried() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unresponsive_server_times_out() {
-    let (client, requests) = server(|_| MockResponse::Hangs);
-    let started = Instant::now();
-    let failure = Api::new(client).get::<Namespace>(None, "n").await.unwrap_err();
-    assert_eq!(failure.cause, Cause::Unreachable);
-    assert!(failure.message.starts_with("no response within "), "{failure}");
-    assert_eq!(requests.lock().unwrap().len(), 2);
-    assert!(started.elapsed() <= TOTAL_TIMEOUT, "{:?}", started.elapsed());
+async fn a_call_ends_at_the_limit_and_names_its_key() {
+    let limit = Limit::Start(Duration::from_mins(5));
+    for (is_silent, expected) in [
+        (true, "no response within timeouts.start = 5m"),
+        (
+            false,
+            "connection refused (retried until timeouts.start = 5m had passed)",
+        ),
+    ] {
+        let (client, _) = server(move |_| match is_silent {
+            true => MockResponse::Hangs,
+            false => MockResponse::ConnectionError("connection refused"),
+        });
+        let (api, started) = (Api::new(client).with_timeout(limit), Instant::now());
+        let failure = api.get::<Namespace>(None, "n").await.unwrap_err();
+        assert_eq!(
+            (failure.cause, started.elapsed()),
+            (Cause::Unreachable, limit.duration())
+        );
+        assert!(failure.message.ends_with(expected), "{failure}");
+    }
+}
 
-    let (client, requests) = server(|_| MockResponse::ConnectionError("connection refused"));
-    let started = Instant::now();
-    let failure = Api::new(client).list::<Pod>(Some("n"), "").await.unwrap_err();
-    assert_eq!(failure.cause, Cause::Unreachable);
-    assert!(failure.message.contains("connection refused"), "{failure}");
-    assert!(started.elapsed() <= TOTAL_TIMEOUT, "{:?}", started.elapsed());
-    let attempts = requests.lock().unwrap().len();
-    assert!((5..12).contains(&attempts), "{attempts}");
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_removed_although_the_response_is_lost() {
+    for how in [Removal::Evict, Removal::Force] {
+        for is_lost in [true, false] {
+            let mut lost = is_lost.then_some(MockResponse::ConnectionError("connection reset"));
+            let (client, _) = server(move |_| lost.take().unwrap_or_else(|| status(409, "Conflict", "another UID")));
+            let pod = watch::Pod {
+                name: "a-0".to_owned(),
+                namespace: "n".to_owned(),
+                ..watch::Pod::default()
+            };
+            assert_eq!(Api::new(client).remove_pod(&pod, how).await.is_ok(), is_lost, "{how:?}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

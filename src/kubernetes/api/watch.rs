@@ -2,6 +2,7 @@
 
 pub(crate) mod bindings;
 mod diagnose;
+mod kubelet;
 mod pod;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -27,8 +28,8 @@ pub use self::bindings::{PodBindings, PodGroup};
 pub use self::diagnose::{CrashedContainer, PodError};
 pub use self::pod::{Container, Event, Pod, State, Terminated};
 pub(crate) use self::pod::{convert_pod, strip_runtime_prefix};
-use crate::api;
 use crate::objects::{NODE, RunScope};
+use crate::{Limit, api};
 
 /// The maximum number of Kubernetes events that a [`NamespaceView`] keeps.
 const MAX_EVENTS: usize = 20_000;
@@ -55,6 +56,8 @@ pub struct PodWatcher {
 pub struct NamespaceView {
     /// The cluster's kubeconfig context, if one was given.
     pub context: Option<String>,
+    /// How long a wait for the cluster may take.
+    pub limit: Limit,
     /// The watched part of the namespace.
     pub scope: RunScope,
     /// Whether an autoscaler may add a cluster node for a pod that cannot be scheduled.
@@ -90,6 +93,7 @@ impl PodWatcher {
     /// Like [`Self::spawn`], for the scope and with the settings of an `empty` view.
     pub(crate) fn spawn_from(cluster: &api::Api, mut empty: NamespaceView, selector: Option<&str>) -> Self {
         empty.context = cluster.context().map(str::to_owned);
+        empty.limit = cluster.limit();
         let parts = [&empty.scope.selector(), selector.unwrap_or_default()];
         let selector = parts.into_iter().filter(|part| !part.is_empty()).join(",");
         let scope = empty.scope.clone();
@@ -193,6 +197,13 @@ impl NamespaceView {
         let is_in_group = |pod: &Pod| self.groups.iter().any(|group| group.selector.matches(&pod.labels));
         let ours = move |pod: &&Pod| pod.node.is_some() || !self.is_attached && !is_in_group(pod);
         self.pods.values().filter(ours)
+    }
+
+    /// Returns the events that have arrived since the first `seen` ones, and counts them in `seen`.
+    pub(crate) fn new_events(&self, seen: &mut u64) -> impl Iterator<Item = &Event> + use<'_> {
+        let first = usize::try_from(seen.saturating_sub(self.dropped)).unwrap_or(0);
+        *seen = self.dropped + self.events.len() as u64;
+        self.events.iter().skip(first)
     }
 
     /// Returns the pods of a group that are neither terminating nor terminated.

@@ -23,7 +23,7 @@ use crate::api::watch::Pod;
 use crate::faults::agents::{LazyAgents, NodeAgents};
 use crate::faults::packet_links::set_packet_rules;
 use crate::faults::udp_probe;
-use crate::run::{RunPods, wait_until_unreachable};
+use crate::run::RunPods;
 
 /// A network whose nodes are existing pods that trialnet did not deploy. Controls and observes these pods.
 pub(crate) struct AttachedNetwork {
@@ -53,14 +53,7 @@ impl AttachedNetwork {
     /// Starts recording the attached pods' container starts and exits. Returns the engine's interfaces to the nodes.
     pub(crate) fn start(self: Arc<Self>) -> NodeOps {
         let this = Arc::clone(&self);
-        self.pods.spawn(async move {
-            let report_lost_api = async {
-                if this.is_whole_network() {
-                    this.pods.record(wait_until_unreachable(&this.pods.api).await);
-                }
-            };
-            tokio::join!(this.watch(), report_lost_api);
-        });
+        self.pods.spawn(async move { this.watch().await });
         NodeOps {
             stressors: Some(self.clone()),
             dns: Some(Arc::new(self.agents.clone())),
@@ -70,7 +63,7 @@ impl AttachedNetwork {
     }
 
     /// Returns whether these are all of the run's nodes. Otherwise they are groups of a network that trialnet has
-    /// deployed, whose backend watches the API server and renews the leases.
+    /// deployed, whose backend renews the leases.
     fn is_whole_network(&self) -> bool {
         self.pods.watcher.with_view(|view| view.is_attached)
     }

@@ -35,6 +35,7 @@ use self::connection::{AgentConnection, Deadlines};
 pub(super) use self::rules::DesiredState;
 use self::rules::{PlacedRules, ServiceAddress, Target, addresses, target};
 use super::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
+use crate::Limit;
 use crate::api::watch::{self, NamespaceView, PodWatcher};
 use crate::api::{Api, on_node};
 use crate::lifecycle::node_agents::{Agents, placement};
@@ -47,6 +48,7 @@ pub(crate) struct NodeAgents {
 
 struct Inner {
     client: Client,
+    limit: Limit,
     run: String,
     /// The agents' DaemonSet, and the key from which the run derives its authentication tokens.
     daemon_set: Agents,
@@ -147,6 +149,7 @@ impl NodeAgents {
         });
         let inner = Arc::new(Inner {
             client: api.client().clone(),
+            limit: api.limit(),
             run: run.to_owned(),
             placement_error: Mutex::default(),
             lease,
@@ -204,7 +207,12 @@ impl NodeAgents {
         let mut state = inner.applied.lock().await;
         let connection = state.connections.remove(&host);
         let (connection, absent) = inner
-            .request::<Vec<String>>(&host, connection, &request, Deadlines::allowing_slow_connect())
+            .request::<Vec<String>>(
+                &host,
+                connection,
+                &request,
+                Deadlines::allowing_slow_connect(self.inner.limit),
+            )
             .await?;
         state.connections.insert(host, connection);
         if absent.is_empty() { Ok(()) } else { no_mount() }
@@ -270,7 +278,9 @@ impl NodeAgents {
     pub(super) async fn update(&self, change: impl FnOnce(&mut DesiredState)) -> Result<(), InfraError> {
         change(&mut lock(&self.inner.desired));
         let mut state = self.inner.applied.lock().await;
-        self.inner.apply(&mut state, Deadlines::allowing_slow_connect()).await
+        self.inner
+            .apply(&mut state, Deadlines::allowing_slow_connect(self.inner.limit))
+            .await
     }
 
     /// Pauses a node's running containers. Replacement containers are not paused.
@@ -324,7 +334,7 @@ impl NodeAgents {
     ) -> Result<T, InfraError> {
         let idle = &self.inner.idle_connections;
         let connection = lock(idle).get_mut(host).and_then(Vec::pop);
-        let deadlines = Deadlines::allowing_slow_connect();
+        let deadlines = Deadlines::allowing_slow_connect(self.inner.limit);
         let (connection, reply) = self.inner.request(host, connection, request, deadlines).await?;
         lock(idle).entry(host.to_owned()).or_default().push(connection);
         Ok(reply)

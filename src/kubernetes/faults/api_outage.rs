@@ -73,7 +73,9 @@ pub(crate) async fn pause_api_server(
         }
     }
     tokio::time::sleep_until(begun + time.duration()).await;
-    provider::server_version(api.client(), RECOVERY_TIMEOUT).await.map(drop)
+    provider::server_version(api.client(), api.limit().at_least(RECOVERY_TIMEOUT))
+        .await
+        .map(drop)
 }
 
 /// Checks that no other run uses the cluster, since the outage would affect it too.

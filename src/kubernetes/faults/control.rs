@@ -27,14 +27,14 @@ use trialnet_model::fault::link::LinkShape;
 use trialnet_model::record::oom::OomKill;
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, NodeName, Stress};
+use trialnet_model::{NodeName, Stress};
 use trialnet_rpc::endpoint::ByteStream;
 use trialnet_tasks as tasks;
 
+use crate::Limit;
+
 /// Delay between attempts to connect to a supervisor.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
-/// How long a request waits for a busy cluster to re-establish the connection to a supervisor.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the supervisor's handshake response.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the events of a new container are held back until the kubelet reports why the previous one exited.
@@ -83,6 +83,10 @@ pub(crate) struct Peer {
     pub before_exit: Option<BeforeExit>,
     /// Reads the kubelet's report on the supervisor's container.
     pub last_exit: LastExit,
+    /// Returns whether Kubernetes shows the supervisor's container as running.
+    pub is_running: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// How long a request may wait for a slow cluster.
+    pub limit: Limit,
     /// The container's declared memory limit.
     pub memory_limit: Option<String>,
     /// Shared by all supervisors of the node.
@@ -106,8 +110,6 @@ pub(crate) struct ControlStatus {
     pub pod: String,
     /// Why the connection to the supervisor is down; empty while it is up.
     pub reason: String,
-    /// Whether the connection to the supervisor is down only because the cluster is busy, so that waiting may help.
-    pub connecting: bool,
     /// The PID, inside its container, of the node's most recently started process; `None` before the first start.
     pub pid: Option<u32>,
     /// How many times the node's process has been started, counting all pods that the node has had.
@@ -234,18 +236,18 @@ impl Control {
         Self { shared, _task }
     }
 
-    /// Sends a request and waits up to `timeout` for the response, including the time to connect. Waits up to
-    /// [`RECONNECT_TIMEOUT`] instead while a busy cluster is still establishing the connection.
+    /// Sends a request and waits up to `timeout` for the response, including the time to connect. While the
+    /// container runs, waits up to [`Peer::limit`] longer, because the cluster may be slow to connect or to forward.
     pub(crate) async fn request<T: DeserializeOwned>(
         &self,
         request: SupervisorRequest,
         timeout: Duration,
     ) -> Result<T, InfraError> {
-        self.send_and_wait(request, timeout, timeout.max(RECONNECT_TIMEOUT))
+        self.send_and_wait(request, timeout, timeout + self.shared.peer.limit.duration())
             .await
     }
 
-    /// Like [`Control::request`], but never extends `timeout` while the connection is being re-established.
+    /// Like [`Control::request`], but never extends `timeout`.
     pub(crate) async fn request_within<T: DeserializeOwned>(
         &self,
         request: SupervisorRequest,
@@ -270,7 +272,7 @@ impl Control {
         loop {
             match tokio::time::timeout_at(start + limit, &mut response).await {
                 Ok(Ok(response)) => return wire::decode(response?),
-                Err(_) if limit < max_timeout && shared.status.borrow().connecting => {
+                Err(_) if limit < max_timeout && (shared.peer.is_running)() => {
                     limit = (limit + RECONNECT_DELAY).min(max_timeout);
                 }
                 Ok(Err(_)) | Err(_) => break,
@@ -286,10 +288,12 @@ impl Control {
         } else {
             &status.reason
         };
-        let message = format!(
-            "the supervisor of {component} did not handle {request:?}: no response within {}; {reason}",
-            Ms::from(limit)
-        );
+        let waited = match limit == max_timeout && limit > timeout {
+            true => shared.peer.limit,
+            false => limit.into(),
+        };
+        let message =
+            format!("the supervisor of {component} did not handle {request:?}: no response within {waited}; {reason}");
         Err(InfraError::new(InfraCode::SupervisorTimeout, message).on_node(node))
     }
 
@@ -363,13 +367,13 @@ enum Disconnect {
 impl Follower {
     async fn run(mut self, connect: Connect) {
         loop {
-            let (cause, reason) = match connect().await {
+            let reason = match connect().await {
                 Ok((pod, stream)) => {
                     self.switch_pod(pod).await;
                     let Err(reason) = self.serve(Connection::new(stream)).await;
-                    (RpcFailure::Opening, reason.to_string())
+                    reason.to_string()
                 }
-                Err(failed) => failed,
+                Err((_, reason)) => reason,
             };
             if self.shared.status.borrow().connected {
                 self.last_stressors = lock(&self.shared.stress).clone().unwrap_or_default();
@@ -378,7 +382,6 @@ impl Follower {
             self.shared.status.send_modify(|status| {
                 status.connected = false;
                 status.reason = reason;
-                status.connecting = cause == RpcFailure::Opening;
             });
             // A crash request succeeds by breaking the connection, and a command must not run twice.
             self.shared
@@ -508,7 +511,7 @@ impl Follower {
             .for_each(|desired| connection.notify(desired));
         shared.client.attach(&connection, |request| shared.remember(request));
         shared.status.send_modify(|status| {
-            (status.connected, status.ever_connected, status.connecting) = (true, true, false);
+            (status.connected, status.ever_connected) = (true, true);
             status.reason.clear();
         });
         loop {

@@ -21,7 +21,7 @@ use crate::api::watch::NamespaceView;
 use crate::api::{Api, Cause, is_in_service};
 use crate::container_engine;
 use crate::lifecycle::kube_nodes::{
-    CORDONED, DOCKER_TIMEOUT, KindNode, REQUEST_TIMEOUT, STOPPED_BY, docker, fault_label, inspect_container,
+    CORDONED, DOCKER_TIMEOUT, KindNode, STOPPED_BY, docker, fault_label, inspect_container,
 };
 use crate::objects::RunScope;
 use crate::objects::{ANY_RUN, CONTROL_PLANE};
@@ -159,11 +159,7 @@ pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &st
         if label == CORDONED {
             patch["spec"] = json!({ "unschedulable": true });
         }
-        match api
-            .with_timeout(REQUEST_TIMEOUT)
-            .merge::<Node>(None, kube_node, &patch)
-            .await
-        {
+        match api.merge::<Node>(None, kube_node, &patch).await {
             Ok(true) => return Ok(()),
             Ok(false) => return refuse("it does not exist"),
             Err(failure) if failure.cause == Cause::Conflict && tries < MARK_ATTEMPTS => {}
@@ -191,7 +187,7 @@ pub(crate) async fn verify_schedulable(api: &Api, kube_node: &str) -> Result<Kub
 }
 
 async fn get(api: &Api, kube_node: &str) -> Result<Node, InfraError> {
-    let node = api.with_timeout(REQUEST_TIMEOUT).get(None, kube_node).await?;
+    let node = api.get(None, kube_node).await?;
     node.ok_or_else(|| state_error(kube_node, "does not exist"))
 }
 

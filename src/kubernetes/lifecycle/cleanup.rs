@@ -43,7 +43,7 @@ pub(super) async fn clean_up(state_dir: &Path, run: &str, cluster: &ClusterLocat
 async fn remove_from_cluster(run: &str, cluster: &ClusterLocation, timeout: Duration) -> Vec<String> {
     let namespace = &cluster.namespace;
     let api = &match connect(cluster).await {
-        Ok(api) => api,
+        Ok(api) => api.with_timeout(timeout),
         Err(error) => return vec![format!("namespace {namespace}: {error}")],
     };
     let release = || Box::pin(release_privileged(api, run, namespace, timeout));
@@ -76,6 +76,7 @@ pub(super) async fn begin_removal(run: &str, cluster: &ClusterLocation, timeout:
     let Ok(api) = connect(cluster).await else {
         return false;
     };
+    let api = api.with_timeout(timeout);
     let (has_begun, agents, left) = tokio::join!(
         Box::pin(teardown::begin(&api, &cluster.namespace)),
         Box::pin(node_agents::begin_removal(&api, run)),

@@ -35,22 +35,20 @@ use super::rescue::Rescue;
 use super::{kube_nodes, lease, teardown};
 use crate::api::Api;
 use crate::api::deletions::{lease_ended, namespace_deleted};
-use crate::kubeconfig;
 use crate::objects::{RunScope, namespace_name};
 use crate::provider::{self, Cluster};
+use crate::{Limit, kubeconfig};
 
 /// The name of the file that receives the reaper's stderr.
 pub(crate) const LOG: &str = "trialnet.reaper.log";
 /// The longest interval between two renewals of a run's lease.
 const RENEWAL: Ms = Ms::secs(10);
-/// How long the API server must be unresponsive before trialnet stops waiting for the reaper to delete the namespace.
+/// How long the API server must be gone before trialnet stops waiting for the reaper to delete the namespace.
 const API_LOST_AFTER: Duration = Duration::from_secs(4);
-/// Timeout for the reaper process to answer any request except `Teardown`; long enough for a busy host.
+/// The least time that the reaper process has to answer any request except `Teardown`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Extra time that trialnet waits for the reaper process to respond, beyond the timeouts for deleting the run.
 const SLACK: Duration = Duration::from_secs(5);
-/// Timeout for trialnet to delete the run's namespace itself, if the reaper process has failed to.
-const FALLBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of the hidden subcommand `reaper`, the helper process that deletes a run's namespace.
 #[derive(Clone, Debug, clap::Args)]
@@ -84,6 +82,8 @@ pub struct Setup {
     pub renewal: Ms,
     /// Whether the reaper responds to the teardown request as soon as the cluster can finish the removal by itself.
     pub background_deletion: bool,
+    /// How long each wait for the cluster may take.
+    pub limit: Limit,
 }
 
 impl Setup {
@@ -109,7 +109,13 @@ impl Setup {
             expiry,
             renewal: Ms(expiry.0 / 4).min(RENEWAL),
             background_deletion: false,
+            limit: Limit::DEFAULT,
         })
+    }
+
+    /// Returns how long the reaper process may take to answer any request except `Teardown`.
+    fn request_timeout(&self) -> Duration {
+        self.limit.duration().max(REQUEST_TIMEOUT)
     }
 
     async fn clean_up(&self, timeout: Duration) -> Vec<String> {
@@ -167,6 +173,7 @@ fn register(setup: &Setup) -> Result<(), InfraError> {
 
 /// Runs the main reaper: extends the namespace's expiry until trialnet ends the run or dies, then removes the run.
 async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection, mut signals: Signals) {
+    Limit::extend_commands(setup.limit.duration().into());
     match register(setup) {
         Ok(()) => ready.respond(Ok(())),
         Err(error) => return ready.fail(error),
@@ -184,7 +191,11 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
         }
         Some((Request::Teardown(timeout), responder)) => tear_down(setup, timeout, responder).await,
         // Trialnet has died or has sent an invalid request.
-        _ => drop(setup.clean_up(teardown::DEFAULT_TIMEOUT).await),
+        _ => drop(
+            setup
+                .clean_up(setup.limit.duration().max(teardown::DEFAULT_TIMEOUT))
+                .await,
+        ),
     }
 }
 
@@ -210,7 +221,11 @@ async fn wait_for_end(
         }
     }
     let rescue = rescue?;
-    let save = async { rescue.save(&connect(&setup.cluster).await?, &setup.run).await };
+    let save = async {
+        rescue
+            .save(&connect(&setup.cluster).await?.with_timeout(setup.limit), &setup.run)
+            .await
+    };
     if let Err(error) = Box::pin(save).await {
         // Standard error is the reaper's log. There is nowhere to report a failure to write it.
         let path = rescue.state_dir.display();
@@ -222,7 +237,7 @@ async fn wait_for_end(
     None
 }
 
-/// Removes the run from its cluster. If the API server is unreachable, responds to trialnet early and keeps trying.
+/// Removes the run from its cluster. If the API server is gone, responds to trialnet early and keeps trying.
 async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
     let cluster = &setup.cluster;
     let (begun, has_begun) = tokio::sync::oneshot::channel();
@@ -242,7 +257,7 @@ async fn tear_down(setup: &Setup, timeout: Ms, responder: Responder) {
         if cluster.created.is_none()
             && let Ok(api) = connect(cluster).await
         {
-            return provider::wait_until_unreachable(api.client(), API_LOST_AFTER).await;
+            return provider::wait_until_absent(api.client(), API_LOST_AFTER).await;
         }
         std::future::pending().await
     };
@@ -394,7 +409,7 @@ impl Launcher {
         };
         let helper = spawn().context(InfraCode::SupervisorSetup, format!("cannot start the {name}"))?;
         helper
-            .request::<()>(Request::Setup(self.setup.clone().into()), REQUEST_TIMEOUT)
+            .request::<()>(Request::Setup(self.setup.clone().into()), self.setup.request_timeout())
             .await?;
         Ok(helper)
     }
@@ -443,7 +458,9 @@ impl Reaper {
 
     /// Makes the reaper save the network in its state directory if trialnet dies.
     pub(crate) async fn arrange_rescue(&self, rescue: Rescue) -> Result<(), InfraError> {
-        self.main.request(Request::Rescue(rescue.into()), REQUEST_TIMEOUT).await
+        self.main
+            .request(Request::Rescue(rescue.into()), self.launcher.setup.request_timeout())
+            .await
     }
 
     /// Starts the `reaper --lease` process, unless it is running. Call this before injecting a cluster node fault.
@@ -453,7 +470,9 @@ impl Reaper {
         let args = ["--lease".to_owned(), duration.0.to_string()];
         let launch = || self.launcher.launch("reaper for cluster node faults", &args);
         let holder = self.lease_holder.get_or_try_init(launch).await?;
-        holder.request(Request::RenewLease, REQUEST_TIMEOUT).await
+        holder
+            .request(Request::RenewLease, self.launcher.setup.request_timeout())
+            .await
     }
 
     /// Tells the `reaper --lease` process to keep the run's cluster node faults active for another lease period. Does
@@ -466,7 +485,7 @@ impl Reaper {
     }
 
     /// Removes the run from the cluster within `timeout` and returns descriptions of any leftovers. If the API server
-    /// is unresponsive, returns early while the reaper keeps trying. If the reaper is dead or unresponsive, trialnet
+    /// is gone, returns early while the reaper keeps trying. If the reaper is dead or unresponsive, trialnet
     /// removes the run itself.
     ///
     /// Cancel safe: a later call waits for the same teardown, with the first call's timeout.
@@ -504,7 +523,7 @@ async fn remove(reaper: Arc<Helper<Request>>, setup: Setup, timeout: Duration) -
         Err(error) => {
             reaper.wait_or_kill(None).await;
             tracing::warn!("{error}; deleting {} without the reaper", setup.cluster.namespace);
-            setup.clean_up(timeout.min(FALLBACK_TIMEOUT)).await
+            setup.clean_up(timeout).await
         }
     }
 }
@@ -535,6 +554,7 @@ mod tests {
             expiry: Ms::secs(120),
             renewal: Ms::secs(30),
             background_deletion: false,
+            limit: Limit::DEFAULT,
         };
         // Responds to the setup and to one more request, and exits.
         let script = r#"#!/bin/sh

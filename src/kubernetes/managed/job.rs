@@ -28,8 +28,6 @@ use crate::objects::{self, Options};
 use crate::provider::with_retries;
 use crate::run::Environment;
 
-/// Timeout for reading the log of a terminated pod.
-const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one connection waits for a job's result. A proxy may drop an idle port-forward without closing it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay between attempts to read a job's result.
@@ -56,6 +54,7 @@ impl Jobs {
         let label = object::pod_name(&job.name);
         let name = env.scope.name(&label);
         let output = async {
+            let _wait = env.api.waits().begin(format!("running the setup job {}", job.name));
             // Start the watch before creating the pod, so that no state change is missed.
             let watcher = env.watch_pods(Some(&format!("{JOB}={label}")));
             lock(&self.running).insert(job.name.clone(), watcher.clone());
@@ -74,13 +73,13 @@ impl Jobs {
         output
     }
 
-    /// Describes an unfinished job, preferably one whose pod has a failure, for the message of a start timeout.
+    /// Describes an unfinished job whose pod has a failure, for the message of a start timeout.
     pub(super) fn describe_pending(&self) -> Option<String> {
         let running = lock(&self.running);
-        let failures = running
+        let mut failures = running
             .iter()
             .map(|(job, watcher)| (job, describe_last_failure(watcher)));
-        let (job, failure) = failures.min_by_key(|(_, failure)| failure.is_empty())?;
+        let (job, failure) = failures.find(|(_, failure)| !failure.is_empty())?;
         Some(format!("the job {job} has not finished{failure}"))
     }
 
@@ -184,8 +183,8 @@ async fn wait_for_failure(
             }
             Some((State::Running, _)) if !has_started => {
                 has_started = true;
-                // The runner enforces the job's timeout itself. This leaves time to replace one dead connection.
-                deadline = Instant::now() + job.timeout.duration() + ATTEMPT_TIMEOUT + SLACK;
+                // The runner enforces the job's timeout itself. This leaves time to replace a dead connection.
+                deadline = Instant::now() + job.timeout.duration() + SLACK + ATTEMPT_TIMEOUT.max(start.duration());
                 progress.started.notify_one();
             }
             _ => {}
@@ -195,7 +194,7 @@ async fn wait_for_failure(
         }
         if Instant::now() >= deadline {
             let late = match has_started {
-                true => format!("return its result within {}", job.timeout),
+                true => format!("return its result within {start} (`timeouts.start`) after its own timeout"),
                 false => format!("start within {start} (`timeouts.start`)"),
             };
             let state = match pod.as_ref().zip(container) {
@@ -220,7 +219,7 @@ async fn explain_termination(env: &Environment, job: &Job, pod: &str, ended: &Te
         ..LogParams::default()
     };
     let pods = kube::Api::<Pod>::namespaced(env.api.client().clone(), &env.scope.namespace);
-    let explanation = match Box::pin(with_retries(LOG_TIMEOUT, || pods.logs(pod, &params))).await {
+    let explanation = match Box::pin(with_retries(env.api.limit(), || pods.logs(pod, &params))).await {
         Ok(text) => ExitLog::from_bytes(text.as_bytes()).explanation(),
         Err(cause) => format!("; could not read its log: {cause}"),
     };

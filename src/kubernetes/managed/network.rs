@@ -32,7 +32,7 @@ use crate::faults::RENEW_TIMEOUT;
 use crate::faults::agents::LazyAgents;
 use crate::lifecycle::teardown;
 use crate::objects::{observer, tunnel_port};
-use crate::run::{Environment, RunPods, wait_until_unreachable};
+use crate::run::{Environment, RunPods};
 
 /// A supervisor's response time above which RPC polls are assumed to be delayed too; see [`Record::PollDelay`].
 const SLOW_RENEWAL: Duration = Duration::from_millis(200);
@@ -261,21 +261,14 @@ impl Network {
         tokio::select! {
             ready = Box::pin(ready) => ready?,
             (_, error) = network.wait_for_pod_error(env, &none) => return Err(error),
-            lost = wait_until_unreachable(&env.api) => return Err(lost),
         }
         let (watched, env) = (Arc::clone(&network), Arc::clone(env));
         network.pods.spawn(async move {
-            let report_lost_api = async {
-                // An in-cluster observer keeps polling the nodes without the API server.
-                if watched.observe == ObserveFrom::Host {
-                    watched.pods.record(wait_until_unreachable(&env.api).await);
-                }
-            };
             // The objects are dumped now, in case the final dump is not possible.
             let dump = watched.pods.dump();
             // If trialnet is killed, no process is left to change a `Retain` policy.
             let reclaim = teardown::reclaim_volumes(&env.api, &env.scope);
-            tokio::join!(dump, reclaim, watched.report_pod_errors(&env), report_lost_api);
+            tokio::join!(dump, reclaim, watched.report_pod_errors(&env));
         });
         Ok(network.ops())
     }

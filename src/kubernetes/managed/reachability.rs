@@ -18,8 +18,6 @@ use super::network::Network;
 use crate::faults::udp_probe;
 use crate::run::Environment;
 
-/// How long two pods may be unable to connect. A policy engine and kube-proxy learn of a new pod with a delay.
-const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How many of its peers each node tests, and by how many each node is tested at least.
 const PEERS_PER_NODE: usize = 8;
@@ -29,9 +27,12 @@ impl Network {
     /// and the links to nodes that start later.
     ///
     /// # Errors
-    /// `infra/pods-unreachable`, after [`TIMEOUT`] or half of the start timeout, whichever is shorter.
+    /// `infra/pods-unreachable`, at the latest after half of the start timeout.
     pub(super) async fn wait_until_reachable(&self, env: &Environment, links: &[LinkId]) -> Result<(), InfraError> {
-        let deadline = Instant::now() + TIMEOUT.min(env.options.start.duration() / 2);
+        // A policy engine and kube-proxy learn of a new pod with a delay.
+        let limit = env.options.limit();
+        let deadline = Instant::now() + limit.controller_delay().min(limit.duration() / 2);
+        let _wait = env.api.waits().begin("testing that the pods can connect to each other");
         let is_started = |name| self.node(name).is_ok_and(|node| node.spec.started);
         let own = (links.iter()).filter(|link| self.node(&link.from).is_ok() && is_started(&link.to));
         let mut pending = sample(&own.unique_by(|link| (&link.from, &link.to)).collect_vec());
@@ -108,7 +109,7 @@ fn unreachable_error(env: &Environment, link: &LinkId, cause: &str) -> InfraErro
             crate::objects::RUN
         ),
         _ => "the run's own policy allows this traffic: look for a cluster-wide policy, and add a DNS server outside \
-              kube-system to `allow_egress`"
+              kube-system to `allow_egress`; on a slow cluster, raise `timeouts.start`"
             .to_owned(),
     };
     InfraError::new(InfraCode::PodsUnreachable, message).with_help(help)

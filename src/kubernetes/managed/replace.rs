@@ -240,7 +240,7 @@ fn not_replaced(node: &str, reason: &str) -> InfraError {
 }
 
 fn timed_out(env: &Environment, node: &str, state: &str) -> InfraError {
-    not_replaced(node, &format!("after {}, {state}", env.options.start))
+    not_replaced(node, &format!("after {}, {state}", env.options.limit()))
 }
 
 /// Sets the [`REPLACED`] annotation to `count` in the pod template of each StatefulSet, to force a new pod.

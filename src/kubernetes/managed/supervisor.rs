@@ -54,6 +54,8 @@ impl Supervisor {
             token: token.to_owned(),
             before_exit: Some(record_deletions_first(pods, &node)),
             last_exit: exit_reader(pods, &node, &component.name),
+            is_running: running_reader(pods, &node, &component.name),
+            limit: pods.api.limit(),
             memory_limit: component.resources.memory_limit.clone(),
             unresponsive,
         };
@@ -184,6 +186,15 @@ fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect 
             }
             Ok((uid, Box::new(bytes) as Box<dyn ByteStream>))
         })
+    })
+}
+
+/// Returns a function that reads from the status of its pod whether a node's `container` is running.
+fn running_reader(pods: &RunPods, node: &str, container: &str) -> Arc<dyn Fn() -> bool + Send + Sync> {
+    let (watcher, node, name) = (pods.watcher.clone(), node.to_owned(), container.to_owned());
+    Arc::new(move || {
+        let identity = watcher.with_view(|view| view.pod_of(&node)?.identity(&name));
+        identity.is_some_and(|(_, is_running)| is_running)
     })
 }
 

@@ -5,6 +5,8 @@
 //!
 //! Trialnet's own connections are port-forwards, which arrive on a pod's loopback interface and pass any policy.
 
+pub(crate) mod probe;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -15,6 +17,7 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use trialnet_model::Isolation;
 
+use self::probe::PROBE;
 use super::relay::{ExposedCluster, RELAY};
 use super::{Manifest, Options, RUN, meta, patch};
 
@@ -113,7 +116,8 @@ fn destination(entry: &str) -> Value {
 
 /// Returns the spec of a policy with one ingress `rule` for the run's pods; `None` if they are not isolated.
 fn allow_ingress(rule: &Value, options: &Options) -> Option<Value> {
-    let pods = json!({ "matchLabels": { RUN: options.run } });
+    let is_not_probe = json!({ "key": PROBE, "operator": "DoesNotExist" });
+    let pods = json!({ "matchLabels": { RUN: options.run }, "matchExpressions": [is_not_probe] });
     let spec = json!({ "podSelector": pods, "policyTypes": ["Ingress"], "ingress": [rule] });
     (options.settings.isolation != Isolation::None).then_some(spec)
 }

@@ -1,5 +1,8 @@
 //! Checks that a cluster's API server responds and is recent enough, and retries requests while it is busy.
 
+use std::error::Error;
+use std::io;
+use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
 use std::time::Duration;
 
 use backon::Retryable as _;
@@ -9,7 +12,9 @@ use tokio::time::Instant;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
-/// Timeout for the API server to respond at the start of a run.
+use crate::Limit;
+
+/// Timeout for the API server to respond to a command that has no scenario.
 pub const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The major and minor version of the oldest Kubernetes release that trialnet supports.
 const MIN_VERSION: (u32, u32) = (1, 30);
@@ -22,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// `infra/cluster-unreachable` with the cause.
-pub async fn server_version(client: &Client, timeout: Duration) -> Result<Info, InfraError> {
+pub async fn server_version(client: &Client, timeout: impl Into<Limit>) -> Result<Info, InfraError> {
     let response = with_retries(timeout, || client.apiserver_version()).await;
     response.map_err(|cause| unreachable_error("the cluster's API server does not respond", cause))
 }
@@ -31,7 +36,7 @@ pub async fn server_version(client: &Client, timeout: Duration) -> Result<Info, 
 ///
 /// # Errors
 /// `infra/cluster-unreachable` with the cause; `infra/cluster-version` if the server is older than Kubernetes 1.30.
-pub async fn supported_version(client: &Client, timeout: Duration) -> Result<Info, InfraError> {
+pub async fn supported_version(client: &Client, timeout: impl Into<Limit>) -> Result<Info, InfraError> {
     let info = server_version(client, timeout).await?;
     // A server whose version cannot be read is not known to be too old.
     if parse_version(&info).is_none_or(|version| version >= MIN_VERSION) {
@@ -54,18 +59,18 @@ fn parse_version(info: &Info) -> Option<(u32, u32)> {
     parse(&format!("{}.{}", info.major, info.minor)).or_else(|| parse(&info.git_version))
 }
 
-/// Resolves with an error once the API server has not responded for `threshold`. At least three requests in a row must
-/// also have failed, so that suspending the host is not mistaken for an outage.
-pub async fn wait_until_unreachable(client: &Client, threshold: Duration) -> InfraError {
-    let (mut responded_at, mut failures) = (Instant::now(), 0);
+/// Resolves with an error once there has been no API server at the address for `threshold`. A slow one does not count.
+pub(crate) async fn wait_until_absent(client: &Client, threshold: Duration) -> InfraError {
+    let mut present_at = Instant::now();
     loop {
-        match with_retries(threshold / 4, || client.apiserver_version()).await {
-            Ok(_) => (responded_at, failures) = (Instant::now(), 0),
-            Err(cause) if failures >= 2 && responded_at.elapsed() >= threshold => {
-                let message = format!("the API server has not responded for {}", Ms::from(threshold));
-                return unreachable_error(&message, cause);
+        match client.apiserver_version().await {
+            Err(error) if is_absent(&error) => {
+                if present_at.elapsed() >= threshold {
+                    let message = format!("the API server has been unreachable for {}", Ms::from(threshold));
+                    return unreachable_error(&message, RequestError::Error(Box::new(error)));
+                }
             }
-            Err(_) => failures += 1,
+            _ => present_at = Instant::now(),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -83,23 +88,23 @@ pub(crate) enum RequestError {
     Error(Box<kube::Error>),
     /// The timeout elapsed; includes the last transient error, if any.
     #[error("no response within {0}{last}", last = .1.as_ref().map_or(String::new(), |last| format!(", last error: {last}")))]
-    TimedOut(Ms, Option<String>),
+    TimedOut(Limit, Option<String>),
 }
 
-/// Sends a request, retrying for up to `timeout` while the API server is busy or the connection breaks. Refused
-/// connections and rejected requests are not retried.
-pub(crate) async fn with_retries<T, F>(timeout: Duration, request: impl FnMut() -> F) -> Result<T, RequestError>
+/// Sends a request, retrying for up to `timeout` while the API server is busy or the connection breaks. A
+/// request is not retried if it is rejected, or if the server [`is_absent`].
+pub(crate) async fn with_retries<T, F>(timeout: impl Into<Limit>, request: impl FnMut() -> F) -> Result<T, RequestError>
 where
     F: Future<Output = kube::Result<T>>,
 {
-    let mut last = None;
+    let (timeout, mut last) = (timeout.into(), None);
     let retrying = request
         .retry(std::iter::repeat(RETRY_DELAY))
         .when(is_transient)
         .notify(|error, _| last = Some(with_causes(error)));
-    match tokio::time::timeout(timeout, retrying).await {
+    match tokio::time::timeout(timeout.duration(), retrying).await {
         Ok(response) => response.map_err(|error| RequestError::Error(Box::new(error))),
-        Err(_) => Err(RequestError::TimedOut(timeout.into(), last)),
+        Err(_) => Err(RequestError::TimedOut(timeout, last)),
     }
 }
 
@@ -107,10 +112,30 @@ fn is_transient(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => status.code == 429 || status.code >= 500,
         kube::Error::Auth(_) => false,
-        other => {
-            let causes = std::iter::successors(Some(other as &dyn std::error::Error), |cause| cause.source());
-            let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>());
-            !io_errors.any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+        other => !is_absent(other),
+    }
+}
+
+/// Returns whether `error` shows that the cluster's API server is not at the address, as opposed to being slow: the
+/// name does not resolve, nothing listens there, or the certificate is not the expected one.
+pub(crate) fn is_absent(error: &kube::Error) -> bool {
+    let mut next: Option<&(dyn Error + 'static)> = Some(error);
+    while let Some(cause) = next {
+        // The connector's error type is private.
+        if cause.to_string() == "dns error" || cause.is::<rustls::Error>() {
+            return true;
+        }
+        next = cause.source();
+        let Some(error) = cause.downcast_ref::<io::Error>() else {
+            continue;
+        };
+        if let ConnectionRefused | HostUnreachable | NetworkUnreachable = error.kind() {
+            return true;
+        }
+        // The source of an I/O error skips the error that it wraps.
+        if let Some(wrapped) = error.get_ref() {
+            next = Some(wrapped);
         }
     }
+    false
 }

@@ -1,6 +1,5 @@
 use std::time::{Duration, SystemTime};
 
-use tokio::time::Instant;
 use trialnet_testutil::{reserve_port, step_clock};
 
 use super::created::created_at;
@@ -330,6 +329,10 @@ async fn an_unreachable_api_server_is_reported_within_seconds() {
         assert_eq!(error.code().as_str(), "infra/cluster-unreachable");
         assert!(error.to_string().contains(message), "{error}");
     }
+    let path = kubeconfig(dir.path(), &[("here", &format!("http://{closed}"))]);
+    let client = connect(Some(&path), "here").await.unwrap();
+    let gone = wait_until_absent(&client, Duration::from_secs(1)).await;
+    assert_eq!(gone.code().as_str(), "infra/cluster-unreachable", "{gone}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -341,35 +344,14 @@ async fn transient_errors_do_not_mean_an_unreachable_api_server() {
         status(503, "ServiceUnavailable", "busy"),
         MockResponse::ConnectionError("connection reset"),
     ];
-    let good = version.clone();
-    let (client, _) = server(move |_| bad.pop().unwrap_or_else(|| MockResponse::Json(200, good.clone())));
+    let (client, _) = server(move |_| bad.pop().unwrap_or_else(|| MockResponse::Json(200, version.clone())));
     assert_eq!(server_version(&client, API_SERVER_TIMEOUT).await.unwrap().minor, "34");
     let (client, requests) = server(|_| status(403, "Forbidden", "no"));
     assert!(server_version(&client, API_SERVER_TIMEOUT).await.is_err());
     assert_eq!(requests.lock().unwrap().len(), 1, "a rejected request is not retried");
-    let (client, _) = server(|_| MockResponse::Hangs);
-    let begun = Instant::now();
-    let gone = wait_until_unreachable(&client, Duration::from_secs(8)).await;
-    assert_eq!(gone.code().as_str(), "infra/cluster-unreachable", "{gone}");
-    assert!(begun.elapsed() < Duration::from_secs(11), "{:?}", begun.elapsed());
-    // An occasional response keeps it from counting as unreachable.
-    let mut count = 0;
-    let (client, _) = server(move |_| {
-        count += 1;
-        if count % 3 == 0 {
-            MockResponse::Json(200, version.clone())
-        } else {
-            MockResponse::Hangs
-        }
-    });
-    assert!(
-        tokio::time::timeout(
-            Duration::from_secs(60),
-            wait_until_unreachable(&client, Duration::from_secs(8))
-        )
-        .await
-        .is_err()
-    );
+    let (client, _) = server(|_| MockResponse::ConnectionError("connection reset"));
+    let absent = wait_until_absent(&client, Duration::from_secs(4));
+    assert!(tokio::time::timeout(Duration::from_secs(60), absent).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,7 +17,7 @@ use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::Record;
 use trialnet_model::record::process::{ContainerIdentity, Replacement};
 use trialnet_model::sync::lock;
-use trialnet_model::{NodeName, Removal};
+use trialnet_model::{NodeName, PORT_FORWARD_TIMEOUT, Removal};
 use trialnet_rpc::endpoint::Endpoint;
 use trialnet_tasks as tasks;
 
@@ -27,9 +27,6 @@ use crate::api::logs::{self, LogGap, Logs};
 use crate::api::port_forward::{self, PortForward};
 use crate::api::watch::{NamespaceView, Pod, PodWatcher};
 use crate::objects::RunScope;
-
-/// Timeout for reading the last log lines at teardown, and for saving the namespace's objects in the run directory.
-const FINAL_LOGS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Watches, connects to and removes the pods of a run's nodes.
 pub(crate) struct RunPods {
@@ -145,7 +142,8 @@ impl RunPods {
             attached.unwrap_or_else(|| own.clone())
         };
         let (client, number) = (self.api.client().clone(), *number.ok_or_else(unknown)?);
-        let forward = port_forward::open_dynamic(client, &self.scope.namespace, number, tunnel_port, pod)?;
+        let limit = PORT_FORWARD_TIMEOUT.max(self.api.limit().duration().into());
+        let forward = port_forward::open_dynamic(client, &self.scope.namespace, number, tunnel_port, limit, pod)?;
         Ok(entry.insert(forward).endpoint())
     }
 
@@ -171,11 +169,17 @@ impl RunPods {
         }
     }
 
+    /// Returns how long the teardown waits for the last log lines, and for the copies of the objects. The verdict does
+    /// not depend on them, so a lost cluster must not delay it by the whole limit.
+    fn evidence_timeout(&self) -> Duration {
+        self.api.limit().duration() / 10
+    }
+
     /// Prepares for the namespace's deletion: pods deleted from now on are no longer saved in the run directory. If
     /// `dump` is set, first saves all of the namespace's objects there.
     pub(crate) async fn begin_teardown(&self, dump: bool) {
         if dump {
-            drop(tokio::time::timeout(FINAL_LOGS_TIMEOUT, self.dump()).await);
+            drop(tokio::time::timeout(self.evidence_timeout(), self.dump()).await);
         }
         self.logs.iter().for_each(Logs::begin_teardown);
     }
@@ -183,7 +187,7 @@ impl RunPods {
     /// Copies the last log lines into the run directory, stops the log streams, and closes the port-forwards.
     pub(crate) async fn close(&self) {
         if let Some(logs) = &self.logs {
-            for gap in logs.finish(FINAL_LOGS_TIMEOUT).await {
+            for gap in logs.finish(self.evidence_timeout()).await {
                 tracing::debug!("a log may be missing lines: {gap}");
             }
         }

@@ -46,7 +46,10 @@ impl InfraCode {
     /// Returns whether trialnet has lost control of the nodes, so that liveness can no longer be judged.
     #[must_use]
     pub const fn loses_control(self) -> bool {
-        matches!(self, Self::DiskLost | Self::SupervisorExited | Self::LeaseLost)
+        matches!(
+            self,
+            Self::DiskLost | Self::SupervisorExited | Self::LeaseLost | Self::ContainerKilled
+        )
     }
 }
 
@@ -156,6 +159,11 @@ infra_codes! {
          kept failing, usually because of a NetworkPolicy that denies all traffic. Trialnet's own policy allows the \
          run's pods to reach each other, unless `isolation` is \"none\". If the cluster's DNS is not in kube-system, \
          add its namespace or address range to `allow_egress`.";
+    NotIsolated = "infra/not-isolated", "the cluster does not enforce the run's NetworkPolicy",
+        "On a cluster that is not local, two pods test a policy before any node starts. One reached a port of the \
+         other that the policy denies, so other workloads could reach the nodes, and the nodes could reach anything. \
+         Either the network plugin ignores policies, or a policy of the namespace allows all traffic. To run without \
+         isolation, set `isolation = \"none\"`.";
     AttachPowers = "infra/attach-powers", "the voting powers of the attached nodes differ from the scenario",
         "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
          group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \
@@ -193,7 +201,8 @@ infra_codes! {
         "The finding has the operating system's error, usually missing permissions or a full disk. Or it names a \
          symbolic link that leads out of the home, which trialnet never follows.";
     JobTimeout = "infra/job-timeout", "a setup job timed out",
-        "A chain command that runs before the nodes start did not finish. The finding has its output.";
+        "A chain command that runs before the nodes start did not finish. The finding has its output. Raise \
+         `timeouts.start`, or the job's own `timeout` if the chain definition sets one.";
     NoAddresses = "infra/no-addresses", "all loopback address ranges are in use",
         "Too many runs are active on this host, or dead runs were left behind. `trialnet ps` lists them, and \
          `trialnet gc` removes the leftovers.";
@@ -216,8 +225,8 @@ infra_codes! {
          directory.";
     PortForward = "infra/port-forward", "trialnet lost its connection to a node",
         "The port-forward to the node is down; the node itself may be healthy. The API server or the pod's cluster \
-         node did not respond for 15 seconds, or a busy cluster's port-forward stayed too slow for 30 seconds. The \
-         finding has the port-forward's last error.";
+         node did not respond for `timeouts.settle`, and at least 30 seconds. The finding has the port-forward's \
+         last error.";
     ObserverLost = "infra/observer-lost", "the in-cluster observer's records are unavailable",
         "With `observe.from = \"cluster\"`, a pod observes the nodes and trialnet fetches its records. That pod was \
          unreachable for a minute, or it was replaced and its records were lost. Findings up to that point remain \
@@ -229,6 +238,9 @@ infra_codes! {
     CrashLoop = "infra/crash-loop", "a container is in a crash loop",
         "No step caused the exits. The finding has the exit code and the last log lines; the full log is in the run \
          directory.";
+    ContainerKilled = "infra/container-killed", "the kubelet killed a container after a failed probe or hook",
+        "The finding quotes the result of the liveness probe, the startup probe or the postStart hook. Check its \
+         path, its port and its thresholds. If the scenario expects such restarts, disable the invariant `restarts`.";
     Container = "infra/container", "a container cannot be created",
         "The finding has the kubelet's message. Typical causes are a missing Secret or ConfigMap, a binary that is \
          not in the image, or a user that is not permitted.";
@@ -333,11 +345,11 @@ infra_codes! {
         "So many nodes are already down that the chain would lose its quorum, so the API server returned 429. Take \
          fewer nodes down at a time, or set `expect_blocked = true` if the scenario is meant to test this.";
     ClusterBusy = "infra/cluster-busy", "the API server is reachable but cannot serve requests",
-        "Several attempts failed over several seconds; the finding includes the server's message. Typical causes are \
+        "A request failed for all of `timeouts.start`; the finding includes the server's message. Typical causes are \
          overload, an unavailable etcd or a failing webhook.";
     ClusterUnreachable = "infra/cluster-unreachable", "the API server does not respond",
         "The cluster is down, the kubeconfig has an outdated address, or there is no network connection. The finding \
-         includes the connection error.";
+         includes the connection error. If the API server is only slow, raise `timeouts.start`.";
     ClusterConfig = "infra/cluster-config", "the cluster for the run cannot be determined",
         "There is no kubeconfig, the context does not exist, or the settings conflict. Select a context with \
          --context, or let trialnet create a kind cluster with --create.";

@@ -468,6 +468,7 @@ fn setup(ns: &RunNamespace, state: &tempfile::TempDir, owner: u32) -> Setup {
         expiry: Ms::secs(600),
         renewal: Ms::secs(1),
         background_deletion: false,
+        limit: trialnet_kubernetes::Limit::DEFAULT,
     }
 }
 

@@ -44,6 +44,35 @@ struct Fixtures {
     kube_nodes: Vec<String>,
 }
 
+impl Fixtures {
+    /// Creates the namespace, and loads the agent's image into the cluster. Their names end in `random`.
+    fn create(dir: &Path, random: &str) -> Self {
+        let cluster = test_cluster();
+        assert_eq!(cluster.provider, Provider::Kind, "this test needs a kind cluster");
+        let cluster = cluster.name.as_str();
+        let image = format!("registry.test/trialnet:{random}");
+        run_ok(dir, &["image", "--name", &image, "--output", "trialnet.tar"]);
+        run_tool(
+            "kind",
+            &[
+                "load",
+                "image-archive",
+                dir.join("trialnet.tar").to_str().unwrap(),
+                "--name",
+                cluster,
+            ],
+        );
+        let kube_nodes = run_tool("kind", &["get", "nodes", "--name", cluster]);
+        let fixtures = Self {
+            namespace: format!("it-existing-{random}"),
+            image,
+            kube_nodes: kube_nodes.lines().map(str::to_owned).collect(),
+        };
+        run_tool("kubectl", &["create", "namespace", &fixtures.namespace]);
+        fixtures
+    }
+}
+
 impl Drop for Fixtures {
     fn drop(&mut self) {
         run_tool(
@@ -90,32 +119,11 @@ fn scenario(dir: &Path, name: &str, settings: &str) -> String {
 #[test]
 #[ignore = "needs a cluster"]
 fn an_existing_cluster_uses_named_images_and_copied_pull_secrets() {
-    let cluster = test_cluster();
-    assert_eq!(cluster.provider, Provider::Kind, "this test needs a kind cluster");
-    let cluster = cluster.name.as_str();
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let random = format!("{:08x}", rand::random::<u32>());
-    let image = format!("registry.test/trialnet:{random}");
-    run_ok(dir, &["image", "--name", &image, "--output", "trialnet.tar"]);
-    run_tool(
-        "kind",
-        &[
-            "load",
-            "image-archive",
-            dir.join("trialnet.tar").to_str().unwrap(),
-            "--name",
-            cluster,
-        ],
-    );
-    let kube_nodes = run_tool("kind", &["get", "nodes", "--name", cluster]);
-    let fixtures = Fixtures {
-        namespace: format!("it-existing-{random}"),
-        image,
-        kube_nodes: kube_nodes.lines().map(str::to_owned).collect(),
-    };
+    let fixtures = Fixtures::create(dir, &random);
     let Fixtures { namespace, image, .. } = &fixtures;
-    run_tool("kubectl", &["create", "namespace", namespace]);
     let login = [
         "--docker-server=registry.test",
         "--docker-username=me",
@@ -151,6 +159,41 @@ fn an_existing_cluster_uses_named_images_and_copied_pull_secrets() {
     );
     assert_eq!(pod["spec"]["containers"][0]["image"], image.as_str());
     assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], "IfNotPresent");
+}
+
+#[test]
+#[ignore = "needs a cluster"]
+fn a_run_that_would_not_be_isolated_is_refused_unless_isolation_is_off() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let random = format!("{:08x}", rand::random::<u32>());
+    let fixtures = Fixtures::create(dir, &random);
+    let Fixtures { namespace, image, .. } = &fixtures;
+    // Policies add up, so this has the effect of a network plugin that ignores them.
+    let allow_all = serde_json::json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": { "name": "allow-all" },
+        "spec": { "podSelector": {}, "policyTypes": ["Ingress", "Egress"], "ingress": [{}], "egress": [{}] },
+    });
+    let policy = dir.join("policy.json");
+    std::fs::write(&policy, allow_all.to_string()).unwrap();
+    run_tool("kubectl", &["apply", "-n", namespace, "-f", policy.to_str().unwrap()]);
+
+    let settings = format!("agent_image = \"{image}\"\nnamespace = \"{namespace}\"");
+    let file = scenario(dir, &format!("it-open-{random}"), &settings);
+    let output = trialnet(dir, &["run", "--wait", &file, "--backend", "kubernetes"]);
+    let printed = output_text(&output);
+    assert_eq!(output.status.code(), Some(96), "{printed}");
+    assert!(printed.contains("infra/not-isolated"), "{printed}");
+    let events = run_tool("kubectl", &["get", "events", "-n", namespace]);
+    assert!(!events.contains("validator"), "a node was started:\n{events}");
+    assert_eq!(run_tool("kubectl", &["get", "pods", "-n", namespace, "-o", "name"]), "");
+
+    let file = scenario(
+        dir,
+        &format!("it-allowed-{random}"),
+        &(settings + "\nisolation = \"none\""),
+    );
+    run_ok(dir, &["run", "--wait", &file, "--backend", "kubernetes"]);
 }
 
 #[test]

@@ -369,25 +369,24 @@ fn start_with_kubeconfig(api: &Api, scenario: &str, config: impl FnOnce(&Path) -
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn an_unreachable_api_server_fails_fast() {
+async fn a_missing_api_server_is_reported_at_once_and_a_silent_one_at_the_start_timeout() {
     let api = cluster().await;
-    // One port refuses connections; the other accepts them and never responds.
-    let closed = {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.local_addr().unwrap().port()
-    };
-    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    for port in [closed, unresponsive.local_addr().unwrap().port()] {
-        let started = Instant::now();
-        let mut run = start_with_kubeconfig(&api, &four_devnodes("", ""), |dir| write_relay_kubeconfig(dir, port));
-        run.wait_for_exit(RUN_TIMEOUT).await;
-        let took = started.elapsed();
-        println!("unreachable: {took:?}");
-        let reached = run.records();
-        assert!(reached.contains("infra/cluster-unreachable"), "{}", run.output());
-        assert!(took < detection_timeout(), "{took:?}\n{}", run.output());
-        // The reaper reports that it cannot check for leftovers; there are none.
-        assert_eq!(run.child.wait().unwrap().code(), Some(96), "{}", run.output());
+    let (_reserved, closed) = trialnet_testutil::reserve_port();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    for (address, start, cause) in [
+        (closed, "1h", "onnection refused"),
+        (
+            silent.local_addr().unwrap(),
+            "8s",
+            "no response within timeouts.start = 8s",
+        ),
+    ] {
+        let scenario = four_devnodes("", &format!("[timeouts]\nstart = \"{start}\""));
+        let mut run = start_with_kubeconfig(&api, &scenario, |dir| write_relay_kubeconfig(dir, address.port()));
+        assert_eq!(run.wait_for_exit(RUN_TIMEOUT).await, Some(96), "{}", run.output());
+        let finding = &run.verdict()["findings"][0];
+        assert_eq!(finding["code"], "infra/cluster-unreachable", "{finding}");
+        assert!(finding.to_string().contains(cause), "{finding}");
         assert!(run.namespaces().await.is_empty());
     }
 }
@@ -404,44 +403,23 @@ async fn start_and_disconnect(api: &Api) -> (Relay, Run) {
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn losing_the_api_server_during_a_run_fails_fast() {
+async fn losing_the_api_server_is_not_blamed_on_the_chain_and_the_teardown_waits_for_it() {
     let api = cluster().await;
     let (relay, mut run) = start_and_disconnect(&api).await;
-    let started = Instant::now();
-    while !run.output().contains("infra/cluster-unreachable") {
-        assert!(started.elapsed() < detection_timeout(), "{}", run.output());
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    let took = started.elapsed();
-    println!("disconnect detected after {took:?}");
-    // Reconnect so that the run can clean up.
+    run.wait_for_record("tearing-down").await;
+    assert_eq!(run.namespaces().await.len(), 1);
     relay.route_to(api_server());
-    assert_infra_verdict(&mut run, "infra/cluster-unreachable", &["API server"]).await;
+    assert_infra_verdict(&mut run, "infra/port-forward", &["API server", "timeouts.settle"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs a cluster"]
-async fn the_reaper_cleans_up_after_a_long_api_server_outage() {
+async fn a_kill_after_a_failed_probe_is_not_blamed_on_the_chain() {
     let api = cluster().await;
-    let (relay, mut run) = start_and_disconnect(&api).await;
-    let started = Instant::now();
-    let code = run.wait_for_exit(RUN_TIMEOUT).await;
-    let took = started.elapsed();
-    println!("exited {took:?} after the disconnect\n{}", run.output());
-    // This includes the attempts to revert faults and delete the nodes.
-    assert!(took < Duration::from_secs(60), "{took:?}\n{}", run.output());
-    assert_eq!(code, Some(96), "{}", run.output());
-    let output = run.output();
-    assert!(
-        output.contains("the API server has not responded") && output.contains("trialnet gc"),
-        "{output}"
-    );
-    assert_eq!(
-        run.namespaces().await.len(),
-        1,
-        "the namespace cannot have been deleted yet"
-    );
-    // The reaper is still retrying.
-    relay.route_to(api_server());
-    run.assert_cleaned_up().await;
+    let probe = "[[backend.kubernetes.patches]]\ngroups = [\"validator\"]\n\
+                 patch.spec.containers = [{ name = \"*\", livenessProbe = \
+                 { tcpSocket.port = 9, initialDelaySeconds = 20, periodSeconds = 1 } }]";
+    let mut run = Run::start(&api, &four_devnodes("[[steps]]\nwait = \"5m\"\n", probe));
+    let cause = ["because its liveness probe failed", "Liveness probe failed: dial tcp"];
+    assert_infra_verdict(&mut run, "infra/container-killed", &cause).await;
 }

@@ -12,12 +12,13 @@ use trialnet_model::sync::lock;
 use super::OPEN_TIMEOUT;
 use super::file::split_timestamp;
 use super::follow::{Follower, RETRY_DELAY};
+use crate::Limit;
 
 /// How often to check whether a log file has caught up with its container.
 const POLL: Duration = Duration::from_millis(50);
 /// A log stream that has delivered nothing for this long is assumed to have no backlog.
 const IDLE: Duration = Duration::from_secs(2);
-/// Waiting for a log stream to catch up fails once the stream has delivered nothing for this long.
+/// The least time for which a log stream may deliver nothing while it has to catch up.
 const STALLED: Duration = Duration::from_secs(15);
 /// By default the kubelet rotates a log of this many bytes (`containerLogMaxSize`).
 const ROTATION_BYTES: usize = 10 << 20;
@@ -36,8 +37,8 @@ pub enum LogGap {
     Lagged,
     #[error("the pod was removed before its log had been read")]
     PodRemoved,
-    #[error("the log stream of the pod {0} stalled before its last line")]
-    Stalled(String),
+    #[error("the log stream of the pod {0} stalled before its last line, for {1}")]
+    Stalled(String, Limit),
     #[error("the logs are not being streamed")]
     Stopped,
     #[error("cannot read the log: {0}")]
@@ -127,10 +128,11 @@ impl Follower {
     /// Waits until the log file holds everything that the container has written so far; see [`super::Logs::sync`].
     pub(super) async fn sync(&self) -> Result<(), LogGap> {
         let began = Instant::now();
+        let limit = self.pods.with_view(|view| view.limit).at_least(STALLED);
         let last = loop {
             match self.last_line().await {
                 Ok(last) => break last,
-                Err(error) if began.elapsed() > STALLED => return Err(error),
+                Err(error) if began.elapsed() > limit.duration() => return Err(error),
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         };
@@ -140,8 +142,8 @@ impl Follower {
                 if progress.has_reached(&last) {
                     return progress.gap.clone().map_or(Ok(()), Err);
                 }
-                if progress.received.unwrap_or(began).max(began).elapsed() > STALLED {
-                    let stalled = || LogGap::Stalled(self.pod.clone());
+                if progress.received.unwrap_or(began).max(began).elapsed() > limit.duration() {
+                    let stalled = || LogGap::Stalled(self.pod.clone(), limit);
                     return Err(progress.gap.clone().unwrap_or_else(stalled));
                 }
             }

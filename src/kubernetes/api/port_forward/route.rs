@@ -11,14 +11,14 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use trialnet_agent::net::tunnel::Tunnel;
-use trialnet_model::PORT_FORWARD_TIMEOUT;
+use trialnet_model::Ms;
 use trialnet_model::error::with_causes;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 use trialnet_rpc::endpoint::{ByteStream, PortForwardProbe};
 use trialnet_tasks::join_all;
 
-use super::{OPEN_TIMEOUT, REFUSAL_WINDOW, RETRY_DELAY, Target};
+use super::{REFUSAL_WINDOW, RESPONSE_TIMEOUT, RETRY_DELAY, Target};
 
 /// A port on which no pod listens (`tcpmux`). A port-forward has no ping, but the refusal from this port serves as one.
 const CLOSED_PORT: u16 = 1;
@@ -38,6 +38,8 @@ pub(super) struct Route {
     forward: Box<dyn Fn(Target) -> BoxFuture<'static, Opened> + Send + Sync>,
     /// The port of the tunnel server in the pod, if it has one.
     tunnel_port: Option<u16>,
+    /// How long a connection may wait for a busy cluster.
+    pub(super) limit: Ms,
     /// The open tunnel. The lock is held while it opens.
     tunnel: tokio::sync::Mutex<Option<Arc<Tunnel>>>,
     /// When each local client that waits for a connection has arrived, and a token that is cancelled after its wait.
@@ -47,13 +49,18 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub(super) fn new(target: impl Fn() -> Target + Send + Sync + 'static, tunnel_port: Option<u16>) -> Self {
+    pub(super) fn new(
+        target: impl Fn() -> Target + Send + Sync + 'static,
+        tunnel_port: Option<u16>,
+        limit: Ms,
+    ) -> Self {
         Self {
             target: Box::new(target),
             forward: Box::new(|target| {
                 Box::pin(async move { Ok(Box::new(target.connect().await?) as Box<dyn ByteStream>) })
             }),
             tunnel_port,
+            limit,
             tunnel: tokio::sync::Mutex::default(),
             waiting: Mutex::default(),
             last_round_trip: tokio::sync::Mutex::default(),
@@ -72,9 +79,9 @@ impl Route {
         ended.drop_guard()
     }
 
-    /// Opens a connection to the port. While the cluster is busy, retries for up to [`PORT_FORWARD_TIMEOUT`].
+    /// Opens a connection to the port. While the cluster is busy, retries until the limit.
     pub(super) async fn open(self: Arc<Self>) -> Opened {
-        retry_while_busy(|| self.connect()).await
+        retry_while_busy(self.limit, || self.connect()).await
     }
 
     /// Opens a connection only to see whether the port refuses it. Returns the reason if it does.
@@ -109,7 +116,7 @@ impl Route {
             return Ok(Arc::clone(tunnel));
         }
         let transport = (self.forward)(Target { port, ..self.target() }).await?;
-        match with_open_timeout(Tunnel::open(transport)).await {
+        match with_response_timeout(Tunnel::open(transport)).await {
             Ok(tunnel) => Ok(Arc::clone(current.insert(Arc::new(tunnel)))),
             Err(error) => Err(self.target().classify_failure(&with_causes(&error)).await),
         }
@@ -121,7 +128,7 @@ impl Route {
         tunnel: &Arc<Tunnel>,
         response: impl Future<Output = io::Result<T>>,
     ) -> Result<T, Failure> {
-        let error = match with_open_timeout(response).await {
+        let error = match with_response_timeout(response).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
@@ -157,22 +164,29 @@ impl PortForwardProbe for Route {
     }
 
     fn round_trip(&self) -> BoxFuture<'_, Result<(), Failure>> {
-        Box::pin(retry_while_busy(|| self.try_round_trip()))
+        Box::pin(retry_while_busy(self.limit, || self.try_round_trip()))
+    }
+
+    fn limit(&self) -> Ms {
+        self.limit
     }
 }
 
-/// Repeats `attempt` while it fails because the cluster is busy, for up to [`PORT_FORWARD_TIMEOUT`].
-async fn retry_while_busy<T, F: Future<Output = Result<T, Failure>>>(attempt: impl FnMut() -> F) -> Result<T, Failure> {
-    let deadline = Instant::now() + PORT_FORWARD_TIMEOUT.duration();
+/// Repeats `attempt` while it fails because the cluster is busy, for up to `limit`.
+async fn retry_while_busy<T, F: Future<Output = Result<T, Failure>>>(
+    limit: Ms,
+    attempt: impl FnMut() -> F,
+) -> Result<T, Failure> {
+    let deadline = Instant::now() + limit.duration();
     attempt
         .retry(std::iter::repeat(RETRY_DELAY))
         .when(|(failure, _)| *failure == RpcFailure::Opening && Instant::now() < deadline)
         .await
 }
 
-async fn with_open_timeout<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = |_| io::Error::other(format!("no response within {} s", OPEN_TIMEOUT.as_secs()));
-    timeout(OPEN_TIMEOUT, future).await.map_err(late)?
+async fn with_response_timeout<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| io::Error::other(format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()));
+    timeout(RESPONSE_TIMEOUT, future).await.map_err(late)?
 }
 
 #[cfg(test)]

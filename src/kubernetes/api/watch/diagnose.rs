@@ -11,16 +11,13 @@ use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
 
 use super::{Container, Event, NamespaceView, Pod, State};
+use crate::Limit;
 use crate::api::failure::{PATCH_HELP, is_denied_by_policy};
 use crate::api::storage::CLASS_HELP;
 use crate::api::{kubectl, on_node};
 
 /// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an autoscaler may take to react to an unschedulable pod. Cluster Autoscaler checks every 10 s by default.
-const AUTOSCALER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a pod may be unschedulable because its PersistentVolumeClaim is missing, or has no provisioner yet.
-const UNBOUND_CLAIM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a warning about a pod's creation may persist before it counts as an error.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -97,7 +94,7 @@ impl NamespaceView {
 
     /// Returns the error that keeps `pod` from running; `None` if the pod runs or may still start.
     pub(crate) fn diagnose_pod(&self, pod: &Pod, now: Instant) -> Option<PodError> {
-        let found = diagnose_pod(pod, &self.events, now)?;
+        let found = diagnose_pod(pod, &self.events, now, self.limit)?;
         if found.code == InfraCode::Unschedulable && self.awaits_scale_up(pod, now) {
             return None;
         }
@@ -107,7 +104,8 @@ impl NamespaceView {
 
     /// Returns whether Cluster Autoscaler or Karpenter is adding a cluster node for `pod`, or may yet decide to.
     fn awaits_scale_up(&self, pod: &Pod, now: Instant) -> bool {
-        let is_recent = |(since, _): &(Instant, String)| now.saturating_duration_since(*since) < AUTOSCALER_TIMEOUT;
+        let delay = self.limit.controller_delay();
+        let is_recent = |(since, _): &(Instant, String)| now.saturating_duration_since(*since) < delay;
         let is_scale_up =
             |event: &Event| event.uid == pod.uid && matches!(event.reason.as_str(), "TriggeredScaleUp" | "Nominated");
         self.may_scale_up && (pod.unschedulable.iter().any(is_recent) || self.events.iter().any(is_scale_up))
@@ -180,7 +178,14 @@ impl NamespaceView {
         let waiting: Vec<String> = awaited.chain(self.pods.values().filter_map(of_pod)).collect();
         let failure = self.describe_last_failure(self.pods.values());
         match waiting.as_slice() {
-            [] if self.pods.is_empty() => Some("no pod exists yet".to_owned()),
+            [] if self.pods.is_empty() => {
+                let refusal = self.events.iter().rfind(|event| event.reason == "FailedCreate");
+                let cause = refusal.map(|event| &event.message).or(self.watch_error.as_ref());
+                Some(format!(
+                    "no pod exists yet{}",
+                    cause.map_or(String::new(), |cause| format!(": {cause}"))
+                ))
+            }
             [] => (!failure.is_empty()).then(|| format!("not every pod is running{failure}")),
             waiting => Some(waiting.join(", ") + &failure),
         }
@@ -193,16 +198,25 @@ fn is_about_claim(message: &str) -> bool {
 }
 
 /// Returns how long a pod with this scheduler message may stay unschedulable.
-fn scheduling_timeout(message: &str) -> Duration {
-    // An operator may create a pod before its claim.
+fn scheduling_timeout(message: &str, limit: Limit) -> Duration {
+    if message.contains("node.kubernetes.io/not-ready") || message.contains("node.kubernetes.io/unreachable") {
+        // The kubelet of an overloaded host has missed its heartbeats.
+        return limit.duration();
+    }
+    // An operator may create a pod before its claim, and a provisioner may be slow.
     match is_about_claim(message) {
-        true => UNBOUND_CLAIM_TIMEOUT,
+        true => limit.controller_delay(),
         false => UNSCHEDULABLE_TIMEOUT,
     }
 }
 
 /// Returns the error that keeps a pod from running, if waiting will not resolve it.
-fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event> + Copy, now: Instant) -> Option<PodError> {
+fn diagnose_pod<'a>(
+    pod: &Pod,
+    events: impl IntoIterator<Item = &'a Event> + Copy,
+    now: Instant,
+    limit: Limit,
+) -> Option<PodError> {
     if pod.deleting {
         return None;
     }
@@ -217,7 +231,7 @@ fn diagnose_pod<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event> + Cop
         return Some(found);
     }
     if let Some((since, message)) = &pod.unschedulable
-        && (now.saturating_duration_since(*since) >= scheduling_timeout(message) || never_fits(message))
+        && (now.saturating_duration_since(*since) >= scheduling_timeout(message, limit) || never_fits(message))
         && !(is_about_claim(message) && attempts::is_provisioning(pod, events))
     {
         return Some(pod.error(InfraCode::Unschedulable, &format!("cannot be scheduled: {message}")));
@@ -244,7 +258,8 @@ fn creation_error<'a>(
         let message = event.message.as_str();
         let code = if message.contains("exceeded quota") || message.contains("must specify") {
             InfraCode::Quota
-        // A quota or service account that is not ready yet is transient: the StatefulSet retries.
+        } else if awaits_controller(message) {
+            return None;
         } else if message.contains("violates PodSecurity")
             || is_denied_by_policy(message)
             || now.saturating_duration_since(event.received) >= STUCK_TIMEOUT
@@ -256,6 +271,17 @@ fn creation_error<'a>(
         let message = format!("the pod of {node} cannot be created: {message}");
         Some(PodError::new(code, Some(node.to_owned()), message))
     })
+}
+
+/// Returns whether a pod was refused only because the control plane is slow. Its StatefulSet then tries again.
+fn awaits_controller(message: &str) -> bool {
+    let texts = [
+        "serviceaccount \"default\" not found",
+        "status unknown for quota",
+        "timed out",
+        "Timeout",
+    ];
+    is_transient(message) || texts.iter().any(|text| message.contains(text))
 }
 
 /// Returns the error that keeps a container from running, according to its status; `None` if there is none.

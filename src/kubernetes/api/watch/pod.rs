@@ -247,6 +247,8 @@ pub struct Event {
     pub name: String,
     /// The UID of the object that the event is about (`involvedObject`).
     pub uid: String,
+    /// The name of the container that the event is about; empty if it is about none.
+    pub container: String,
     /// The event's reason, such as `FailedCreate`.
     pub reason: String,
     /// The human-readable description of the event.
@@ -379,7 +381,10 @@ pub(super) fn convert_event(event: v1::Event, begun: Timestamp) -> Event {
     let time = event.last_timestamp.map(|time| time.0).or(time);
     let time = time.or(event.metadata.creation_timestamp.map(|time| time.0));
     let count = event.series.and_then(|series| series.count).or(event.count);
+    // For example `spec.containers{node}`.
+    let field = event.involved_object.field_path.unwrap_or_default();
     Event {
+        container: field.split(['{', '}']).nth(1).unwrap_or_default().to_owned(),
         received: Instant::now(),
         predates_run: time.is_some_and(|time| time.as_second() + PAST_SECS < begun.as_second()),
         time,

@@ -15,15 +15,13 @@ use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
 use super::{Inner, RENEW_TIMEOUT, REQUEST_TIMEOUT, agent, describe, node_pods};
+use crate::Limit;
 use crate::api::watch::convert_pod;
 use crate::api::{Api, port_forward};
 use crate::lifecycle::node_agents::Agents;
 
 /// Timeout for one attempt at a request to a node agent.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request to a node agent waits for a busy cluster to open the port-forward. Fault rules cannot be renewed
-/// during this wait.
-const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts at a request to a node agent.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -48,13 +46,16 @@ impl Deadlines {
     pub(super) fn of_renewal(latest: Instant) -> Self {
         Self {
             deadline: latest.min(Instant::now() + RENEW_TIMEOUT),
-            opening: latest.min(Instant::now() + SLOW_CONNECT_TIMEOUT),
+            opening: latest,
         }
     }
 
-    /// Returns deadlines of [`REQUEST_TIMEOUT`], or [`SLOW_CONNECT_TIMEOUT`] while the port-forward is still opening.
-    pub(super) fn allowing_slow_connect() -> Self {
-        let (deadline, opening) = (Instant::now() + REQUEST_TIMEOUT, Instant::now() + SLOW_CONNECT_TIMEOUT);
+    /// Returns deadlines of [`REQUEST_TIMEOUT`], or of `limit` while the port-forward is still opening.
+    pub(super) fn allowing_slow_connect(limit: Limit) -> Self {
+        let (deadline, opening) = (
+            Instant::now() + REQUEST_TIMEOUT,
+            Instant::now() + limit.duration().max(REQUEST_TIMEOUT),
+        );
         Self { deadline, opening }
     }
 }
@@ -111,7 +112,8 @@ impl Inner {
                 let state = lock(&self.placement_error).clone();
                 let state = state.unwrap_or_else(|| self.agents.with_view(|view| describe(view, host)));
                 let message = format!("the node agent on {host} did not handle the request: {error}; {state}");
-                return Err(InfraError::new(InfraCode::AgentTimeout, message));
+                let help = "if the cluster is only slow, raise `timeouts.start`";
+                return Err(InfraError::new(InfraCode::AgentTimeout, message).with_help(help));
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }

@@ -85,6 +85,8 @@ fn peer() -> Peer {
         token: "secret".into(),
         before_exit: None,
         last_exit: Arc::new(|| None),
+        is_running: Arc::new(|| false),
+        limit: Limit::Start(Duration::from_secs(90)),
         memory_limit: Some("64Mi".into()),
         unresponsive: Unresponsive::default(),
     }
@@ -376,9 +378,11 @@ async fn request_waits_for_busy_cluster_to_connect() {
         open()
     });
     let (records, _events) = mpsc::unbounded_channel();
-    let peer = peer();
+    let peer = Peer {
+        is_running: Arc::new(|| true),
+        ..peer()
+    };
     let control = Arc::new(Control::open(peer, connect, records));
-    control.wait_until(|view| view.connecting).await;
     let soon = Duration::from_secs(2);
     assert!(
         control
@@ -387,7 +391,11 @@ async fn request_waits_for_busy_cluster_to_connect() {
             .is_err()
     );
     let late = control.request::<()>(SupervisorRequest::Renew, soon).await.unwrap_err();
-    assert!(late.to_string().contains("no response within 30s; not yet"), "{late}");
+    assert!(
+        late.to_string()
+            .contains("no response within timeouts.start = 1m30s; not yet"),
+        "{late}"
+    );
     let pending = tokio::spawn({
         let control = Arc::clone(&control);
         async move { control.request::<()>(SupervisorRequest::Pause, soon).await }

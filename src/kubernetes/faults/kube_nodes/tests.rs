@@ -5,6 +5,7 @@ use trialnet_agent::registry::GcReport;
 use trialnet_model::Ms;
 
 use super::*;
+use crate::lifecycle::kube_nodes::REQUEST_TIMEOUT;
 use crate::lifecycle::kube_nodes::{release, reserve_kube_nodes, restore, sweep};
 use crate::lifecycle::reaper::hold_lease;
 use crate::mock::{MockResponse, server, status};

@@ -78,7 +78,11 @@ impl Cluster {
         );
         let stalled_until = Arc::new(Mutex::new(Instant::now()));
         let shared = (opened.clone(), stalled_until.clone(), connected.clone());
-        let mut route = Route::new(move || target.clone(), tunnel_port);
+        let mut route = Route::new(
+            move || target.clone(),
+            tunnel_port,
+            trialnet_model::PORT_FORWARD_TIMEOUT,
+        );
         route.forward = Box::new(move |target| {
             let (opened, stalled_until, connected) = shared.clone();
             Box::pin(async move {

@@ -4,6 +4,12 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::json;
 
 use super::*;
+
+const CONTROLLER_DELAY: Duration = Duration::from_secs(30);
+
+fn diagnose_pod(pod: &Pod, events: &[Event], now: Instant) -> Option<PodError> {
+    super::diagnose_pod(pod, events, now, Limit::DEFAULT)
+}
 use crate::api::watch::pod::{convert_event, convert_pod};
 use crate::objects::NODE;
 use crate::objects::RunScope;
@@ -31,6 +37,7 @@ fn pod_with_status(status: serde_json::Value) -> Pod {
 
 fn warning(reason: &str, message: &str, kind: &str, name: &str, known: Instant) -> Event {
     Event {
+        container: String::new(),
         received: known,
         predates_run: false,
         time: None,
@@ -246,7 +253,12 @@ fn an_unschedulable_pod_gets_time_unless_it_can_never_fit() {
     ] {
         let unbound = pod_with_status(status(message));
         assert_eq!(diagnose_pod(&unbound, &[], now + UNSCHEDULABLE_TIMEOUT * 2), None);
-        assert!(diagnose_pod(&unbound, &[], now + UNBOUND_CLAIM_TIMEOUT * 2).is_some());
+        assert!(diagnose_pod(&unbound, &[], now + CONTROLLER_DELAY * 2).is_some());
+        let raised = Limit::Start(Duration::from_mins(10));
+        assert_eq!(
+            super::diagnose_pod(&unbound, &[], now + CONTROLLER_DELAY * 2, raised),
+            None
+        );
     }
     for (message, at_once) in [
         (
@@ -497,7 +509,9 @@ fn pod_creation_failures_are_classified() {
     assert_eq!(refused(quota, "validator-1", known), None);
     let security = "pods is forbidden: violates PodSecurity \"restricted:latest\"";
     assert_eq!(refused(security, "validator-0", known), Some("infra/pod-refused"));
-    let soon = "pods is forbidden: status unknown for quota: q";
+    let slow = "pods is forbidden: status unknown for quota: q";
+    assert_eq!(refused(slow, "validator-0", known + STUCK_TIMEOUT * 10), None);
+    let soon = "pods is forbidden: serviceaccount \"team\" not found";
     assert_eq!(refused(soon, "validator-0", known), None);
     assert_eq!(
         refused(soon, "validator-0", known + STUCK_TIMEOUT),
@@ -519,9 +533,9 @@ fn an_unschedulable_pod_waits_for_an_autoscaler() {
     assert!(view.diagnose_pod(&pod, since + UNSCHEDULABLE_TIMEOUT).is_some());
     view.may_scale_up = true;
     assert_eq!(view.diagnose_pod(&pod, since + UNSCHEDULABLE_TIMEOUT), None);
-    assert!(view.diagnose_pod(&pod, since + AUTOSCALER_TIMEOUT).is_some());
+    assert!(view.diagnose_pod(&pod, since + CONTROLLER_DELAY).is_some());
     view.push_event(event_about("", "TriggeredScaleUp"));
-    assert_eq!(view.diagnose_pod(&pod, since + AUTOSCALER_TIMEOUT), None);
+    assert_eq!(view.diagnose_pod(&pod, since + CONTROLLER_DELAY), None);
 }
 
 #[test]
