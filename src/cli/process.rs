@@ -38,6 +38,7 @@ enum Internal {
     SuperviseLocal,
     RunDetached,
     Reaper(ReaperArgs),
+    PostRender(trialnet_kubernetes::PostRenderArgs),
     #[command(flatten)]
     Pod(trialnet_agent::command::Command),
 }
@@ -55,6 +56,7 @@ pub fn run_subcommand() -> Option<ExitCode> {
             .into()
         }
         Ok(Internal::Reaper(args)) => trialnet_kubernetes::reaper::run(&args),
+        Ok(Internal::PostRender(args)) => trialnet_kubernetes::post_render(&args),
         Ok(Internal::Pod(command)) => command.run(find_client),
         Err(error) => {
             Ui::new(Color::Never).err(&error.to_string());

@@ -1,5 +1,7 @@
 //! Prepares the groups that the user's own Kubernetes objects deploy.
 
+mod releases;
+
 use std::sync::Mutex;
 
 use itertools::Itertools as _;
@@ -13,7 +15,8 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Action, Plan, Step};
 use trialnet_template::Variables;
 
-use crate::backend::{Deployer, Namespace, unsupported};
+use self::releases::ReleaseValues;
+use crate::backend::{Deployer, Namespace, Objects, unsupported};
 
 /// The values of the variables that only the templates of objects have.
 #[derive(Default)]
@@ -22,6 +25,7 @@ pub(crate) struct ObjectVariables {
     namespace: String,
     /// The deployed groups in each state that the plan gives them.
     groups: Mutex<Vec<PreparedGroup>>,
+    releases: Mutex<ReleaseValues>,
 }
 
 struct PreparedGroup {
@@ -42,7 +46,7 @@ impl ObjectVariables {
     ) -> Result<Self, InfraError> {
         let this = Self {
             namespace: deployer.namespace_of(None).map_or("", Namespace::name).to_owned(),
-            groups: Mutex::default(),
+            ..Self::default()
         };
         let deployed = &plan.kubernetes.deployed;
         let shared = NetworkVariables::new(chain, plan, addresses, outputs).shared;
@@ -56,7 +60,9 @@ impl ObjectVariables {
             for change in &group.changes {
                 let failure = format!("cannot render the objects of the group {}", group.name);
                 let change = variables.render_change(change).context(InfraCode::Render, failure)?;
+                let change = lock(&this.releases).complete(change)?;
                 namespace.check_objects(&change).await?;
+                lock(&this.releases).keep(&change);
                 namespace.add_objects(change);
             }
         }
@@ -97,34 +103,49 @@ impl ObjectVariables {
         Ok(())
     }
 
-    /// Checks the kinds of the objects that the steps name, so that a missing CRD is reported before the start.
+    /// Checks the objects of the steps, so that a missing CRD or chart is reported before the start.
     pub(crate) async fn check_steps(
         &self,
         steps: &[Step],
         deployer: &dyn Deployer,
         shared: &Variables,
     ) -> Result<(), InfraError> {
+        let mut releases = lock(&self.releases).clone();
+        // The groups whose values are unknown from some step on.
+        let mut unknown = Vec::new();
         for step in steps {
             let (change, state, group) = match (&step.action, &step.change) {
                 (Action::Resource(check), _) => {
                     let (object, fields) = (check.object.clone(), serde_json::Value::Null);
                     (Change::Patch { object, fields }, None, check.group.as_ref())
                 }
-                // Helm can render a step's values only together with those of the installed release.
-                (_, Some(step)) if !matches!(step.change, Change::Release { .. }) => {
+                (_, Some(step)) => {
                     let state = step.group.as_ref();
                     (step.change.clone(), state, state.map(|state| &state.name))
                 }
                 _ => continue,
             };
             // A template that uses the output of an earlier step is checked when its own step runs.
-            let Ok(change) = self.add_variables(shared.clone(), state).render_change(&change) else {
+            let rendered = self.add_variables(shared.clone(), state).render_change(&change);
+            if matches!(change, Change::Release(_)) && (rendered.is_err() || unknown.contains(&group)) {
+                unknown.push(group);
                 continue;
-            };
+            }
+            let Ok(change) = rendered else { continue };
+            let change = releases.complete(change)?;
+            releases.keep(&change);
             if let Some(namespace) = deployer.namespace_of(group.map(String::as_str)) {
                 namespace.check_objects(&change).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Makes the rendered `change` of a step. A Helm release keeps the values that the change does not set.
+    pub(crate) async fn make_change(&self, objects: &dyn Objects, change: Change) -> Result<(), InfraError> {
+        let change = lock(&self.releases).complete(change)?;
+        objects.change(&change).await?;
+        lock(&self.releases).keep(&change);
         Ok(())
     }
 

@@ -64,7 +64,7 @@ impl Checks {
                 Box::new(assertions::Assertions::default()),
                 Box::new(latency::NetworkLatency),
                 Box::new(faults::Faults),
-                Box::new(steps::Steps),
+                Box::<steps::Steps>::default(),
                 Box::new(fatal_lines::FatalLines::default()),
             ],
             commits: commits::Commits::default(),

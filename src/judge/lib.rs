@@ -227,6 +227,8 @@ impl Judge {
                 !plan.is_sent(step) && !plan.invariants.continue_on_failure
             }
             Class::Infrastructure => true,
+            // After the loss of a node's data, the other checks would blame the chain.
+            _ if entry.draft.code == FindingCode::DeployNoVolume => true,
             Class::SafetyViolated => stops_at_failure,
             Class::LivenessFailed => stops_at_failure && entry.draft.step.is_none(),
             _ => false,

@@ -72,6 +72,12 @@ impl Invocation {
         self
     }
 
+    /// Sets an environment variable of the command to a path.
+    pub(crate) fn with_env(mut self, name: &str, value: &std::path::Path) -> Self {
+        self.command.env(name, value);
+        self
+    }
+
     /// Makes the command read its stdin from a pipe that `write` fills, on the blocking thread pool.
     pub(crate) fn with_stdin(mut self, write: impl FnOnce(File) -> io::Result<()> + Send + 'static) -> Self {
         self.command.stdin(Stdio::piped());

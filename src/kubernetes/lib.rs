@@ -52,7 +52,7 @@ pub use self::limit::Limit;
 pub use self::managed::Kubernetes;
 pub use self::persistence::needs_claims;
 pub use self::room::{ClusterDemand, ClusterRoom, demand, free_room, pod_requests};
-pub use self::run::{CreatedCluster, KubernetesOptions};
+pub use self::run::{CreatedCluster, KubernetesOptions, PostRenderArgs, post_render};
 pub use self::suite_cluster::SuiteCluster;
 
 /// Returns the directory of trialnet's run registry and lock files; a temporary directory in unit tests.

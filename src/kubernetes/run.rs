@@ -23,6 +23,7 @@ use trialnet_model::{AgentRequirements, Isolation, Ms, NodeName, Persistence, Pr
 pub use self::created_cluster::CreatedCluster;
 pub(crate) use self::pods::RunPods;
 pub(crate) use self::user_objects::UserObjects;
+pub use self::user_objects::{Owner as PostRenderArgs, post_render};
 use crate::api::access::{self, Activity, Feature};
 use crate::api::storage::{self, Storage};
 use crate::api::watch::{NamespaceView, Pod, PodError, PodWatcher};

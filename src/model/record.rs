@@ -157,6 +157,13 @@ pub enum Record {
         /// The node or service that was killed.
         node: NodeName,
     },
+    /// A new pod of a deployed node has no persistent volume, so the node's data is lost with the pod.
+    NoVolume {
+        /// The node that the pod runs.
+        node: NodeName,
+        /// The name of the pod.
+        pod: String,
+    },
     /// A node responded to the status request.
     Sample(Sample),
     /// A node did not respond to the status request.
@@ -682,6 +689,7 @@ impl Record {
             | Self::Input { .. }
             | Self::Node { .. }
             | Self::ForcedKill { .. }
+            | Self::NoVolume { .. }
             | Self::InvalidResponse { .. }
             | Self::Reorg { .. }
             | Self::Branch { .. }

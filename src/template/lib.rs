@@ -19,7 +19,7 @@ use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, State, UndefinedBehavior, Value};
 use serde_json::Value as Json;
 use trialnet_model::files::template_text::TemplateText;
-use trialnet_model::kubernetes::objects::Change;
+use trialnet_model::kubernetes::objects::{Change, Release};
 use trialnet_model::plan::command::{CommandLine, ExecOutput};
 
 use self::bech32::bech32_address;
@@ -294,11 +294,10 @@ impl Variables {
                 object: self.render(object)?,
                 fields: self.render_json(fields)?,
             },
-            Change::Release { name, chart, values } => Change::Release {
-                name: name.clone(),
-                chart: chart.clone(),
-                values: self.render_json(values)?,
-            },
+            Change::Release(release) => Change::Release(Release {
+                values: self.render_json(&release.values)?,
+                ..release.clone()
+            }),
         })
     }
 

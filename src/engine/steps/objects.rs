@@ -72,7 +72,7 @@ impl Objects {
                 .ops
                 .objects(step.group.as_ref().map(|group| group.name.as_str()))?;
             objects.set_replacing(nodes, true);
-            objects.change(&change).await
+            network.prepared.objects.make_change(objects, change).await
         };
         let failed = |error: InfraError| StepFailure::infra(error.code(), step.change.to_string(), error);
         made.await.map_err(failed)

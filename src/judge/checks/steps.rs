@@ -3,6 +3,7 @@
 
 mod assumptions;
 mod failures;
+mod volumes;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Record, StepState};
@@ -10,6 +11,7 @@ use trialnet_model::verdict::Class;
 
 use self::assumptions::{mismatch_draft, outage_draft};
 use self::failures::{find_failure_of_first_block, step_failure, upgrade_failure};
+use self::volumes::PodsWithoutVolume;
 use crate::check::{Check, CheckId};
 use crate::draft::DraftFinding;
 use crate::expect::step_text::unfinished_step_draft;
@@ -19,8 +21,10 @@ use crate::view::View;
 use crate::view::change::Change;
 use crate::view::steps::has_expectation;
 
-#[derive(Clone, Debug)]
-pub(super) struct Steps;
+#[derive(Clone, Debug, Default)]
+pub(super) struct Steps {
+    without_volume: PodsWithoutVolume,
+}
 
 impl Check for Steps {
     fn observe(&mut self, view: &View, record: &Record, ledger: &mut Ledger) {
@@ -31,6 +35,9 @@ impl Check for Steps {
             }
             Some(Change::PowerMismatch(mismatch)) => ledger.report_on_run(view, mismatch_draft(view, mismatch)),
             _ => {}
+        }
+        if is_open && let Some(draft) = self.without_volume.observe(view, record) {
+            ledger.report_on_run(view, draft);
         }
         match record {
             // After an interruption, pending requests fail because the network is being torn down.

@@ -39,6 +39,8 @@ pub(crate) enum PowerMismatch {
     Jailed(Vec<NodeId>),
     /// The data that the nodes start with has this number of validators, and none of the scenario's.
     OtherValidators(usize),
+    /// Before the network is ready, a deployed node has a validator set with none of the scenario's keys.
+    OtherGenesis(NodeId),
     /// An attached node reports other voting powers. Both lists are in descending order.
     Attached {
         reporter: NodeId,
@@ -53,7 +55,7 @@ impl PowerMismatch {
         match self {
             Self::Jailed(nodes) => nodes.first().copied(),
             Self::OtherValidators(_) => None,
-            Self::Attached { reporter, .. } => Some(*reporter),
+            Self::OtherGenesis(reporter) | Self::Attached { reporter, .. } => Some(*reporter),
         }
     }
 }
@@ -129,9 +131,17 @@ pub(super) fn find_power_mismatch(
         return compare_attached_powers(run, node, reported);
     }
     // The observer reports a key under the name of its node, so a set without such a name is another chain's.
-    let starts_from_data = run.ready().is_none() && !network.data.directories.is_empty();
-    if starts_from_data && reported.keys().all(|name| nodes.id_of(name).is_none()) {
-        return Some(PowerMismatch::OtherValidators(reported.len()));
+    if run.ready().is_none() && reported.keys().all(|name| nodes.id_of(name).is_none()) {
+        if !network.data.directories.is_empty() {
+            return Some(PowerMismatch::OtherValidators(reported.len()));
+        }
+        if !reported.is_empty()
+            && !run
+                .plan()
+                .node_has(&network.nodes[node.index()].name, Capability::KnownSpec)
+        {
+            return Some(PowerMismatch::OtherGenesis(node));
+        }
     }
     find_jailed(run, nodes, chain)
 }
@@ -176,8 +186,8 @@ fn may_lose_power(plan: &Plan, validator: &str) -> bool {
     })
 }
 
-/// On an attached network, the number of validators must be the scenario's, and each share of the total voting power
-/// may differ by 1%.
+/// In a genesis that trialnet has not made, the number of validators must be the scenario's, and each share of the
+/// total voting power may differ by 1%.
 fn compare_attached_powers(run: &Run, reporter: NodeId, reported: &BTreeMap<String, u64>) -> Option<PowerMismatch> {
     let network = &run.plan().network;
     if run.plan().network_has(Capability::GeneratedFiles) || network.has_external_validators() {

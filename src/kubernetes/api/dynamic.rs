@@ -49,7 +49,22 @@ impl Kinds {
             .collect()
     }
 
-    fn to_manifest(&self, mut value: Value, namespace: &str) -> Result<Manifest, InfraError> {
+    /// Returns whether the cluster knows the kind of `object`, and such objects belong to no namespace.
+    pub(crate) fn is_cluster_scoped(&self, object: &Value) -> bool {
+        let found = self.find_kind(object);
+        found.is_some_and(|(_, capabilities)| capabilities.scope == Scope::Cluster)
+    }
+
+    fn find_kind(&self, object: &Value) -> Option<(ApiResource, ApiCapabilities)> {
+        let version: GroupVersion = object["apiVersion"].as_str()?.parse().ok()?;
+        self.0.resolve_gvk(&version.with_kind(object["kind"].as_str()?))
+    }
+
+    /// Places an object in `namespace`.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub(crate) fn to_manifest(&self, mut value: Value, namespace: &str) -> Result<Manifest, InfraError> {
         let invalid = |message: String| InfraError::new(InfraCode::ObjectInvalid, message);
         let fields = [&value["apiVersion"], &value["kind"], &value["metadata"]["name"]].map(Value::as_str);
         let [Some(version), Some(kind), Some(name)] = fields else {
@@ -58,9 +73,7 @@ impl Kinds {
                 "a manifest lacks `apiVersion`, `kind` or `metadata.name`: {start}"
             )));
         };
-        let group_version = version.parse::<GroupVersion>().ok();
-        let found = group_version.and_then(|parsed| self.0.resolve_gvk(&parsed.with_kind(kind)));
-        let resource = require_namespaced(found, &format!("{kind} in {version}"))?;
+        let resource = require_namespaced(self.find_kind(&value), &format!("{kind} in {version}"), name)?;
         if let Some(other) = value["metadata"]["namespace"]
             .as_str()
             .filter(|own| !["", namespace].contains(own))
@@ -86,18 +99,22 @@ impl Kinds {
         let groups = groups.filter(|known| group.is_none_or(|group| known.name() == group));
         let mut resources = groups.flat_map(kube::discovery::ApiGroup::resources_by_stability);
         let found = resources.find(|(known, _)| known.kind.eq_ignore_ascii_case(short) || known.plural == short);
-        Ok((require_namespaced(found, kind)?, name))
+        Ok((require_namespaced(found, kind, name)?, name))
     }
 }
 
-/// Returns the resource that discovery has `found` for `kind`, if it is namespaced.
-fn require_namespaced(found: Option<(ApiResource, ApiCapabilities)>, kind: &str) -> Result<ApiResource, InfraError> {
+/// Returns the resource that discovery has `found` for the object with this `kind` and `name`, if it is namespaced.
+fn require_namespaced(
+    found: Option<(ApiResource, ApiCapabilities)>,
+    kind: &str,
+    name: &str,
+) -> Result<ApiResource, InfraError> {
     let (code, message, help) = match found {
         Some((resource, capabilities)) if capabilities.scope == Scope::Namespaced => return Ok(resource),
         Some(_) => (
             InfraCode::ObjectRefused,
-            format!("{kind} is cluster-scoped, so it would not be removed with the run's namespace"),
-            "create such objects before the run",
+            format!("{name} ({kind}) is cluster-scoped, so it would not be removed with the run's namespace"),
+            "create it before the run and remove it from the scenario, or deploy it with a chart on a local cluster",
         ),
         None => (
             InfraCode::ObjectMissing,
@@ -183,13 +200,13 @@ fn on_resource<'a>(verb: Verb, resource: ApiResource, namespace: &'a str, name: 
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use serde_json::json;
 
     use super::*;
     use crate::mock::{MockResponse, server};
 
-    async fn kinds() -> Kinds {
+    pub(crate) async fn kinds() -> Kinds {
         let resource = |kind: &str, scope: &str| {
             let plural = format!("{}s", kind.to_lowercase());
             json!({ "resource": plural, "responseKind": { "kind": kind }, "scope": scope, "verbs": ["get"] })
@@ -203,7 +220,11 @@ mod tests {
                 let resources = json!([resource("Pod", "Namespaced"), resource("Namespace", "Cluster")]);
                 MockResponse::Json(200, list("", resources))
             }
-            _ => MockResponse::Json(200, list("example.org", json!([resource("FullNode", "Namespaced")]))),
+            _ => {
+                let custom = list("example.org", json!([resource("FullNode", "Namespaced")]));
+                let rbac = list("rbac.authorization.k8s.io", json!([resource("ClusterRole", "Cluster")]));
+                MockResponse::Json(200, json!({ "items": [custom["items"][0], rbac["items"][0]] }))
+            }
         });
         Kinds::discover(&Api::new(client)).await.unwrap()
     }

@@ -3,7 +3,7 @@
 //! Each of their nodes has a Service, which exists before its pod so that peers know its address. The pod watch assigns
 //! the pods to the nodes, and [`label_pods`] gives each pod the label that its Service selects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use trialnet_engine::backend::{BoxFuture, NodeOps, Objects};
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::kubernetes::objects::{Change, DeployedGroup};
+use trialnet_model::record::Record;
 use trialnet_model::{Ms, NodeName};
 
 use crate::api::watch::{NamespaceView, Pod, PodGroup};
@@ -24,7 +25,7 @@ use crate::objects::{self, MANAGED_BY, MANAGER, NODE};
 use crate::router::Router;
 use crate::run::{Environment, RunPods};
 
-/// How long a group may be without any pod after its objects were created, before that is an error.
+/// How long a group may be without any pod although [`explain_no_pods`] has a cause. Otherwise `timeouts.start` applies.
 const FIRST_POD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates the namespace and every node's Service, and makes the nodes dial the Services instead of link proxies.
@@ -90,13 +91,22 @@ pub(super) fn add_to(own: NodeOps, env: &Arc<Environment>, attached: Option<Arc<
     ops
 }
 
-/// Gives each pod that runs a deployed node the node's label. Never returns.
+/// Gives each pod that runs a deployed node the node's label, and records if it has no persistent volume. Never
+/// returns.
 async fn label_pods(pods: Arc<RunPods>) {
     let mut watcher = pods.watcher.clone();
+    let mut seen = BTreeSet::new();
     loop {
         let lacks_label = |pod: &&Pod| pod.is_live() && pod.node.is_some() && pod.labels.get(NODE) != pod.node.as_ref();
         let unlabeled: Vec<Pod> = watcher.with_view(|view| view.pods.values().filter(lacks_label).cloned().collect());
         for pod in unlabeled {
+            if let Some(node) = pod.node.clone()
+                && seen.insert(pod.uid.clone())
+                && !pod.has_persistent_volume
+            {
+                let pod = pod.name.clone();
+                pods.record(Record::NoVolume { node, pod });
+            }
             let patch = json!({ "metadata": { "uid": pod.uid, "labels": { NODE: pod.node } } });
             // A conflict means that the pod was replaced, and other transient failures are retried in the next pass.
             if let Err(failure) = pods
@@ -117,11 +127,11 @@ async fn label_pods(pods: Arc<RunPods>) {
 }
 
 /// Waits until the first replicas of each group have running pods. Fails early if a pod cannot run, if a group has too
-/// many pods, or if it gets none.
+/// many pods, or if it gets none for a known cause.
 async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraError> {
     let (mut watcher, begun) = (pods.watcher.clone(), Instant::now());
     loop {
-        let mut is_ready = true;
+        let (mut is_ready, mut waits) = (true, Vec::new());
         for (index, group) in env.options.settings.deployed.iter().enumerate() {
             let (found, error) = watcher.with_view(|view| {
                 let found: Vec<Pod> = view.pods_in(&view.groups[index]).cloned().collect();
@@ -131,9 +141,22 @@ async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraErr
             if let Some(error) = error {
                 return Err(env.explain(None, error).await);
             }
-            let has_none = found.is_empty() && group.replicas > 0 && begun.elapsed() > FIRST_POD_TIMEOUT;
-            if has_none || found.len() > group.replicas {
-                return Err(watcher.with_view(|view| count_mismatch(view, group, found.len())));
+            if found.len() > group.replicas {
+                let message = format!("{}, but has {}", describe_need(group), found.len());
+                let help = "change `count`, the selector, or the number of replicas in the objects";
+                return Err(InfraError::new(InfraCode::AttachPods, message).with_help(help));
+            }
+            if found.is_empty() && group.replicas > 0 && begun.elapsed() > FIRST_POD_TIMEOUT {
+                if let Some(cause) = watcher.with_view(explain_no_pods) {
+                    let (need, waited) = (describe_need(group), Ms::from(FIRST_POD_TIMEOUT));
+                    let message = format!("{need}, but has none after {waited}: {cause}");
+                    return Err(InfraError::new(InfraCode::AttachPods, message));
+                }
+                let wait = format!(
+                    "waiting for a controller or an operator to create pods matching {}",
+                    group.selector
+                );
+                waits.push(env.api.waits().begin(wait));
             }
             let is_running = |pod: &Pod| pod.is_running() && pod.labels.contains_key(NODE);
             is_ready &= found.len() == group.replicas && found.iter().all(is_running);
@@ -145,24 +168,24 @@ async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraErr
     }
 }
 
-/// Builds the error for a group whose selector matches `found` pods, which is not its number of replicas.
-fn count_mismatch(view: &NamespaceView, group: &DeployedGroup, found: usize) -> InfraError {
-    let DeployedGroup { name, selector, .. } = group;
+fn describe_need(group: &DeployedGroup) -> String {
     let needed = trialnet_model::count(group.replicas, "pod");
-    let message = format!("the group {name} needs {needed} matching {selector}");
-    if found > 0 {
-        let error = InfraError::new(InfraCode::AttachPods, format!("{message}, but has {found}"));
-        return error.with_help("change `count`, the selector, or the number of replicas in the objects");
+    format!("the group {} needs {needed} matching {}", group.name, group.selector)
+}
+
+/// Returns why a group has no pods; `None` if its controller may only be slow.
+fn explain_no_pods(view: &NamespaceView) -> Option<String> {
+    if let Some(event) = view.events.iter().rfind(|event| event.warning && event.kind != "Pod") {
+        return Some(format!("{} {} reports: {}", event.kind, event.name, event.message));
     }
-    let message = format!("{message}, but has none after {}", Ms::from(FIRST_POD_TIMEOUT));
-    let others = view.pods.values().filter(|pod| !pod.labels.contains_key(objects::RUN));
-    let others: Vec<String> = others.map(|pod| pod.name.clone()).collect();
-    let cause = match view.events.iter().rfind(|event| event.warning && event.kind != "Pod") {
-        Some(event) => format!("{} {} reports: {}", event.kind, event.name, event.message),
-        None if others.is_empty() => "if a custom resource defines the pods, check that its operator runs".to_owned(),
-        None => format!("the selector does not match {}", trialnet_model::list(&others, 4)),
-    };
-    InfraError::new(InfraCode::AttachPods, format!("{message}: {cause}"))
+    let is_unmatched = |pod: &&Pod| pod.is_live() && pod.node.is_none() && !pod.labels.contains_key(objects::RUN);
+    let others: Vec<String> = view
+        .pods
+        .values()
+        .filter(is_unmatched)
+        .map(|pod| pod.name.clone())
+        .collect();
+    (!others.is_empty()).then(|| format!("the selector does not match {}", trialnet_model::list(&others, 4)))
 }
 
 /// The objects in the namespace of a network that trialnet has deployed.

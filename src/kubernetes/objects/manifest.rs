@@ -128,11 +128,16 @@ impl Manifest {
     /// # Errors
     /// If serialization fails, which is a bug.
     pub fn yaml(&self) -> Result<String, InfraError> {
+        Self::to_yaml(&self.value)
+    }
+
+    /// Like [`Self::yaml`], for an object whose resource is unknown.
+    pub(crate) fn to_yaml(object: &Value) -> Result<String, InfraError> {
         let options = serde_saphyr::ser_options! {
             // Never fold lines: line breaks may be significant in embedded files.
             folded_wrap_chars: 1 << 24,
         };
-        let text = serde_saphyr::to_string_with_options(&self.value, options)
+        let text = serde_saphyr::to_string_with_options(object, options)
             .context(InfraCode::Internal, "cannot serialize an object as YAML")?;
         Ok(format!("---\n{text}"))
     }

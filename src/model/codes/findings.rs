@@ -299,6 +299,12 @@ finding_codes! {
          one, did not respond, reported the wrong version, or did not catch up. No further nodes are rolled back, \
          because stopping them could cost the network its quorum.";
     // Expectations.
+    DeployNoVolume = "deploy/no-volume", Nothing,
+        "a deployed pod would lose its data",
+        "The scenario deletes, evicts or replaces a pod of a group with `deploy`, and that pod has no persistent \
+         volume. This is a defect of the chart, its values or the manifest, not of the chain, so the run ends at \
+         once. Many charts use an `emptyDir` unless a value such as `persistence.enabled` is set. To test a deletion \
+         that is meant to lose the data, declare that with `persistence = \"memory\"` and `wipe = true`.";
     ExpectCommand = "expect/command", Services,
         "the command of a `run` step did not exit as expected",
         "The finding has the line that states the cause. The output of the command's last execution is in \

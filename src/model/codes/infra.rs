@@ -145,11 +145,11 @@ infra_codes! {
         "With `attach`, each pod that the selector matches becomes one node of the scenario, in the natural order of \
          the pod names. The finding lists the matching pods; terminating and terminated pods do not count. Trialnet \
          also refuses to remove a pod that no controller would recreate, or whose data would be lost without the \
-         scenario declaring it. The same applies to the pods of a group with `deploy`.";
+         scenario declaring it. The selector of a group with `deploy` must match its number of pods too.";
     Helm = "infra/helm", "Helm could not install or upgrade a release",
-        "Trialnet runs `helm upgrade --install` for a group with `deploy.chart`, and for a `patch` with `values`. \
-         Helm 3.13 or later must be on PATH. The finding has Helm's error. Trialnet skips a chart's CRDs; install \
-         them before the run.";
+        "Trialnet runs `helm upgrade --install` for a group with `deploy.chart`, and for a `patch` of its release. \
+         Helm 3.13 or later must be on PATH. The finding has Helm's error. Helm may take `timeouts.start`, or a \
+         step's `within`. Trialnet skips a chart's CRDs; install them before the run.";
     ClusterLink = "infra/cluster-link", "the nodes of one cluster cannot reach those of another",
         "A node dials a peer in another cluster at a NodePort of one of that cluster's nodes: at its external IP \
          address, or else at its internal one. The pods must be able to reach that address, and a firewall must \
@@ -165,9 +165,9 @@ infra_codes! {
          Either the network plugin ignores policies, or a policy of the namespace allows all traffic. To run without \
          isolation, set `isolation = \"none\"`.";
     AttachPowers = "infra/attach-powers", "the voting powers of the attached nodes differ from the scenario",
-        "With `attach`, trialnet does not know which pod holds which key, so the quorum analysis relies on each \
-         group's `power`. Set the groups' powers in the proportions that the finding shows, and include every \
-         validator in the scenario.";
+        "With `attach`, or if deployed pods make their own genesis, trialnet does not know which pod holds which key. \
+         So the quorum analysis relies on each group's `power`. Set the groups' powers in the proportions that the \
+         finding shows, and include every validator in the scenario.";
     Jailed = "infra/jailed", "the chain jailed a validator unexpectedly",
         "A Cosmos SDK chain removes the voting power of a validator that signs too few blocks. The quorum analysis \
          assumed that power, so it no longer shows whether the chain had to make progress. Declare the jailing with \
@@ -276,7 +276,8 @@ infra_codes! {
          message.";
     OtherChain = "infra/other-chain", "a node belongs to another chain",
         "The node reports a different chain ID from the first observed node. Its genesis differs, or an unrelated \
-         node is listening on its address.";
+         node is listening on its address. A deployed pod that ignores the genesis which its templates have received \
+         from trialnet is reported too.";
     NodeState = "infra/node-state", "a node was not in the state that an action needs",
         "For example, a step tried to start a node that is already running.";
     SupervisorProtocol = "infra/supervisor-protocol",
@@ -328,9 +329,10 @@ infra_codes! {
     Quota = "infra/quota", "a cluster quota is too small",
         "A ResourceQuota rejected an object or has no capacity for a pod. Lower the group's `resources`, or raise the \
          quota that the finding names.";
-    ObjectRefused = "infra/object-refused", "an admission rule rejected an object",
-        "An admission rule (a policy, a LimitRange, Pod Security) rejected the object. The finding includes its \
-         message.";
+    ObjectRefused = "infra/object-refused", "an object may not be created",
+        "An admission rule (a policy, a LimitRange, Pod Security) rejected the object, and the finding includes its \
+         message. Or the object is cluster-scoped: trialnet creates those only for a Helm chart on a local cluster, \
+         and only if they affect nothing outside the run.";
     NamespaceGone = "infra/namespace-gone", "the run's namespace or lease was deleted externally",
         "The namespace or the Job that is the run's lease was deleted manually, or the lease expired because the host \
          was suspended or could not reach the cluster. `TRIALNET_EXPIRY` sets the lease's duration in seconds.";

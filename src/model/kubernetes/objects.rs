@@ -39,14 +39,51 @@ pub enum Change {
         fields: Value,
     },
     /// Installs a Helm release, or upgrades it and keeps its other values.
-    Release {
-        /// The name of the release.
-        name: String,
-        /// The chart: an absolute path, or any other reference that `helm install` accepts.
-        chart: String,
-        /// The values to set.
-        values: Value,
-    },
+    Release(Release),
+}
+
+/// An installation or upgrade of a Helm release.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Release {
+    /// The name of the release.
+    pub name: String,
+    /// The chart that the release has afterwards.
+    #[serde(flatten)]
+    pub chart: Chart,
+    /// Whether the release has had another chart, or another version of it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changes_chart: bool,
+    /// YAML files with values, of which a later one takes precedence. They are not templates.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub values_files: Vec<TemplateText>,
+    /// The values to set, which take precedence over the files.
+    pub values: Value,
+    /// The time limit of Helm, if a step sets its own `within`; `None` for `timeouts.start`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<Ms>,
+}
+
+/// A Helm chart.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chart {
+    /// An absolute path, or any other reference that `helm install` accepts.
+    #[serde(rename = "chart")]
+    pub reference: String,
+    /// The version or range of versions; `None` for the latest, and for a directory or an archive.
+    #[serde(default, rename = "chart_version", skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The URL of the chart repository in which `reference` is a name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repository: Option<String>,
+}
+
+impl fmt::Display for Chart {
+    /// Writes the last part of the reference, and the version.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.reference.rsplit('/').find(|part| !part.is_empty());
+        f.write_str(name.unwrap_or_default())?;
+        self.version.iter().try_for_each(|version| write!(f, " {version}"))
+    }
 }
 
 impl fmt::Display for Change {
@@ -54,7 +91,10 @@ impl fmt::Display for Change {
         match self {
             Self::Apply(texts) => write!(f, "apply {}", crate::count(texts.len(), "manifest")),
             Self::Patch { object, .. } => write!(f, "patch {object}"),
-            Self::Release { name, .. } => write!(f, "set values of the Helm release {name}"),
+            Self::Release(release) if release.changes_chart => {
+                write!(f, "upgrade the Helm release {} to {}", release.name, release.chart)
+            }
+            Self::Release(release) => write!(f, "set values of the Helm release {}", release.name),
         }
     }
 }

@@ -13,13 +13,26 @@ tables! {
     Deploy "`deploy`" {
         /// Templates of YAML manifests. Each is the path of a file or, if it has several lines, the text itself.
         manifests: Vec<At<String>>,
-        /// A Helm chart: a path that starts with `.` or `/`, or any other reference that `helm install` accepts. The
-        /// release is named after the group.
-        chart: String,
-        /// Values of the chart. Strings are templates.
-        values: Value,
         /// How many of the group's nodes have a pod at first. A step with `replicas` adds the others. Default: `count`.
         replicas: u64,
+        ..release: ReleaseKeys,
+    }
+
+    /// The chart and the values of a group's Helm release.
+    ReleaseKeys "the release" {
+        /// A Helm chart: a path that starts with `.` or `/`, a name in `repository`, or any other reference that `helm
+        /// install` accepts. The release is named after the group. In a `patch`, the release is upgraded to this chart.
+        chart: String,
+        /// The version of a chart in a repository or an OCI registry, as for Helm's `--version`. Default: the latest;
+        /// in a `patch` without `chart`, the one so far.
+        chart_version: String,
+        /// The URL of the chart repository that has `chart`, as for Helm's `--repo`.
+        repository: String,
+        /// Paths of YAML files with values of the chart. A later file takes precedence. The files are not templates.
+        values_files: Vec<At<String>>,
+        /// Values of the chart, which take precedence over `values_files`. Strings are templates. After a `patch`, the
+        /// release keeps the other values that the scenario has set.
+        values: Value,
     }
 
     /// Creates or updates objects in the run's namespace.
@@ -29,14 +42,13 @@ tables! {
         ..effect: ChangeEffect,
     }
 
-    /// Changes fields of an object, or values of a group's Helm release.
+    /// Changes fields of an object, or the chart or values of a group's Helm release.
     Patch "`patch`" {
         /// The object to change, as `KIND/NAME`, for example "statefulset/node". Requires `fields`.
         object: String,
         /// The fields to merge into `object`. Strings are templates.
         fields: Value,
-        /// The values to set in the Helm release of `group`, which keeps its other values. Strings are templates.
-        values: Value,
+        ..release: ReleaseKeys,
         ..effect: ChangeEffect,
     }
 
@@ -49,7 +61,7 @@ tables! {
         /// Declares how many of the group's nodes have a pod after the change. The step ends when the added nodes
         /// respond, or the removed ones are gone.
         replicas: u64,
-        /// Timeout for the `rollout` or the change of `replicas`. Default: `timeouts.start`.
+        /// Timeout for Helm, and for the `rollout` or the change of `replicas`. Default: `timeouts.start`.
         within: Ms,
     }
 

@@ -59,6 +59,12 @@ pub(super) fn mismatch_draft(view: &View, mismatch: &PowerMismatch) -> DraftFind
             );
             (InfraCode::SavedState, String::new(), observed)
         }
+        PowerMismatch::OtherGenesis(_) => {
+            let observed = "the pod runs another genesis than trialnet's: none of its validators has a key of the \
+                            scenario; pass `group.nodes[i].files` or `genesis_url` to the pods. They may make their \
+                            own genesis only if all groups have `deploy`, and no template reads these or `nodes`";
+            (InfraCode::OtherChain, String::new(), observed.to_owned())
+        }
         PowerMismatch::Attached { declared, observed, .. } => {
             let declared = join_list(declared.iter().map(u64::to_string));
             let observed = join_list(observed.iter().map(u64::to_string));

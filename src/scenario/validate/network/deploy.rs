@@ -1,5 +1,7 @@
 //! Validates a group's `deploy`, which creates its pods from the user's own Kubernetes objects.
 
+mod release;
+
 use serde_json::{Value, json};
 use trialnet_chain::definition::RenderedGroup;
 use trialnet_chain::variables::placeholder_addresses;
@@ -12,10 +14,10 @@ use trialnet_model::plan::service::{Service, ServiceStart};
 use trialnet_model::{Keys, LinkFaults, Plan, Start};
 use trialnet_template::{PLACEHOLDER, Templates, Variables};
 
+pub(crate) use self::release::{RELEASE_KEYS, validate_release};
 use super::kubernetes::check_label_selector;
 use super::manifests::{check_manifest, read_manifests};
 use crate::raw::{self, At, Named};
-use crate::validate::component::resolve_path;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
@@ -46,10 +48,18 @@ fn deploy_group(
         let help = format!("remove `{key}`; to add nodes later, use `deploy.replicas`");
         out.report(code::DEPLOY, at, message, "no effect", help);
     }
+    if !deploy.present.has("chart")
+        && deploy.present.has("manifests")
+        && let Some((key, at)) = deploy.present.among(&RELEASE_KEYS).first()
+    {
+        let (message, help) = (
+            format!("`{key}` requires `chart`"),
+            format!("add `chart`, or remove `{key}`"),
+        );
+        return out.reject(code::DEPLOY, at, message, "in this `deploy`", help);
+    }
     let conflict = if !deploy.present.has_any(&["manifests", "chart"]) {
         Some(("`deploy` has nothing to deploy", "add `manifests` or `chart`"))
-    } else if deploy.present.has("values") && !deploy.present.has("chart") {
-        Some(("`values` requires `chart`", "add `chart`, or remove `values`"))
     } else if !group.present.has("selector") {
         Some((
             "a group with `deploy` needs a `selector`, so that trialnet finds its pods",
@@ -76,12 +86,8 @@ fn deploy_group(
     if let Some(manifests) = &deploy.manifests {
         changes.push(Change::Apply(read_manifests(manifests, out).unwrap_or_default()));
     }
-    if let Some(chart) = &deploy.chart {
-        changes.push(Change::Release {
-            name: name.to_owned(),
-            chart: locate_chart(chart, out)?,
-            values: require_table(deploy.values.as_ref(), out)?,
-        });
+    if deploy.release.chart.is_some() {
+        changes.push(Change::Release(validate_release(name, &deploy.release, None, out)?));
     }
     let selector = group.selector.as_ref()?;
     check_label_selector(selector, out);
@@ -122,21 +128,6 @@ pub(super) fn add_genesis_server(plan: &mut Plan) {
     });
 }
 
-/// Returns the reference that Helm gets for a chart. Checks that a local chart exists.
-fn locate_chart(chart: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
-    if !chart.starts_with(['.', '/']) {
-        return Some(chart.value.clone());
-    }
-    let path = resolve_path(chart, out);
-    if !path.is_file() && !path.join("Chart.yaml").is_file() {
-        let shown = out.source.shown(&path);
-        let message = format!("{} is neither a chart archive nor has a Chart.yaml", shown.display());
-        let help = "a relative path starts at the directory of the file that contains it";
-        return out.reject(code::UNREADABLE, &chart.at, message, "not a chart", help);
-    }
-    Some(std::path::absolute(&path).unwrap_or(path).display().to_string())
-}
-
 /// Returns `value` if it is a table, and an empty table if it is absent.
 pub(crate) fn require_table(value: Option<&At<Value>>, out: &mut Reporter<'_>) -> Option<Value> {
     match value {
@@ -156,7 +147,12 @@ pub(crate) fn check_deploy_templates(net: &CheckedNetwork, groups: &Named<raw::G
         let state = net.plan.initial_state(&group);
         let variables = net.placeholder_variables(None);
         if let Some((deploy, variables)) = deploy.zip(object_variables(net, variables, Some(&state), out)) {
-            check_object_templates(deploy.manifests.as_ref(), deploy.values.as_ref(), &variables, out);
+            check_object_templates(
+                deploy.manifests.as_ref(),
+                deploy.release.values.as_ref(),
+                &variables,
+                out,
+            );
         }
     }
 }

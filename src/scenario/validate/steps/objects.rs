@@ -2,7 +2,7 @@
 
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::kubernetes::objects::{Change, DeployedGroup, GroupState, ResourceCheck, StepChange};
+use trialnet_model::kubernetes::objects::{Change, Chart, DeployedGroup, GroupState, ResourceCheck, StepChange};
 use trialnet_model::record::reading::Predicate;
 use trialnet_model::{Action, Disruption, Fault, FaultDuration, LinkFaults, Ms, ProcessAction, Targets};
 use trialnet_template::Variables;
@@ -16,7 +16,9 @@ use super::select::{Selectable, select};
 use super::timeline::Timeline;
 use super::upgrade::expected_version;
 use crate::raw::{self, At, OptionalKey as _};
-use crate::validate::network::deploy::{check_object_templates, object_variables, require_table};
+use crate::validate::network::deploy::{
+    RELEASE_KEYS, check_object_templates, object_variables, require_table, validate_release,
+};
 use crate::validate::network::manifests::read_manifests;
 use crate::validate::network::versions::check_version;
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
@@ -43,7 +45,7 @@ pub(super) fn change_objects(
     let within = ctx.timeout_or_default(timeline, &effect.within, 0, out)?;
     let group = concerned_group(ctx.net, effect.group.as_ref(), out)?;
     let mut state = group.as_ref().map(|group| current_state(ctx.net, group));
-    let needs_group = patch.is_some_and(|patch| patch.values.is_some());
+    let is_release = patch.is_some_and(|patch| patch.present.has_any(&RELEASE_KEYS));
     let (action, expect_version) = match (group.as_ref().zip(state.as_mut()), &effect.rollout, &effect.replicas) {
         (_, Some(_), Some(replicas)) => {
             let message = "`replicas` cannot be combined with `rollout`";
@@ -54,8 +56,8 @@ pub(super) fn change_objects(
         (Some((group, state)), None, Some(replicas)) => {
             (validate_replicas(ctx, timeline, replicas, group, state, out)?, None)
         }
-        (group, None, None) if group.is_some() || !needs_group => {
-            if let Some(at) = effect.within.key_span().filter(|_| !ctx.has_parse_error) {
+        (group, None, None) if group.is_some() || !is_release => {
+            if let Some(at) = effect.within.key_span().filter(|_| !is_release && !ctx.has_parse_error) {
                 let message = "`within` has no effect without `rollout` or `replicas`";
                 let help = "add `rollout = {}` if the change replaces pods, or remove `within`";
                 return out.reject(code::NO_EFFECT, at, message, "no effect", help);
@@ -69,12 +71,15 @@ pub(super) fn change_objects(
         }
     };
     let manifests = apply.and_then(|apply| apply.manifests.as_ref());
-    let change = match patch {
+    let mut change = match patch {
         Some(patch) => validate_patch(ctx, patch, group.as_ref(), state.as_ref(), out)?,
         None => Change::Apply(read_manifests(manifests?, out)?),
     };
+    if let Change::Release(release) = &mut change {
+        release.timeout = effect.within.is_some().then_some(within);
+    }
     if let Some(variables) = object_variables(ctx.net, ctx.step_variables(None), state.as_ref(), out) {
-        let values = patch.and_then(|patch| patch.values.as_ref().or(patch.fields.as_ref()));
+        let values = patch.and_then(|patch| patch.release.values.as_ref().or(patch.fields.as_ref()));
         check_object_templates(manifests, values, &variables, out);
     }
     let change = StepChange {
@@ -114,6 +119,24 @@ fn current_state(net: &CheckedNetwork, group: &DeployedGroup) -> GroupState {
     last.cloned().unwrap_or_else(|| net.plan.initial_state(group))
 }
 
+/// Returns the chart of a deployed group before the current step; `None` if the group has no Helm release.
+fn current_chart<'a>(net: &'a CheckedNetwork, group: &'a DeployedGroup) -> Option<&'a Chart> {
+    let of_steps = net
+        .plan
+        .steps
+        .iter()
+        .filter_map(|step| Some(&step.change.as_ref()?.change));
+    group
+        .changes
+        .iter()
+        .chain(of_steps)
+        .rev()
+        .find_map(|change| match change {
+            Change::Release(release) if release.name == group.name => Some(&release.chart),
+            _ => None,
+        })
+}
+
 fn validate_patch(
     ctx: &StepContext<'_>,
     patch: &raw::Patch,
@@ -121,8 +144,8 @@ fn validate_patch(
     state: Option<&GroupState>,
     out: &mut Reporter<'_>,
 ) -> Option<Change> {
-    let keys = patch.present.among(&["object", "fields", "values"]);
-    match (&patch.object, &patch.fields, &patch.values) {
+    let release_keys = patch.present.among(&RELEASE_KEYS);
+    match (&patch.object, &patch.fields, release_keys.first()) {
         (Some(object), Some(fields), None) => Some(Change::Patch {
             object: object_reference(
                 object,
@@ -131,18 +154,18 @@ fn validate_patch(
             )?,
             fields: require_table(Some(fields), out)?,
         }),
-        (None, None, Some(values)) if keys.len() == 1 => {
-            let Some(Change::Release { name, chart, .. }) = group?.changes.last().cloned() else {
-                let message = format!("the group `{}` has no Helm chart", group?.name);
+        (None, None, Some((_, at))) if !patch.present.has_any(&["object", "fields"]) => {
+            let group = group?;
+            let Some(chart) = current_chart(ctx.net, group) else {
+                let message = format!("the group `{}` has no Helm chart", group.name);
                 let help = "change its objects with `object` and `fields`, or with an `apply` step";
-                return out.reject(code::DEPLOY, &values.key, message, "requires `chart`", help);
+                return out.reject(code::DEPLOY, at, message, "requires `chart`", help);
             };
-            let values = require_table(Some(values), out)?;
-            Some(Change::Release { name, chart, values })
+            validate_release(&group.name, &patch.release, Some(chart), out).map(Change::Release)
         }
         _ if ctx.has_parse_error => None,
         _ => {
-            let message = "`patch` takes either `object` and `fields`, or `values`";
+            let message = "`patch` takes either `object` and `fields`, or keys of a Helm release such as `values`";
             let help = "for example `patch = { object = \"statefulset/node\", fields.spec.replicas = 3 }`";
             out.reject(code::DEPLOY, &ctx.key, message, "in this `patch`", help)
         }

@@ -1,0 +1,216 @@
+//! Checks and installs the run's Helm releases.
+//!
+//! Only a release with cluster-scoped objects goes through the post-renderer: with one, Helm 4 parses and rewrites all
+//! YAML of a chart, which is more than the chart's users ask of it.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use k8s_openapi::api::core::v1::Namespace;
+use kube::ResourceExt as _;
+use serde_json::Value;
+use trialnet_model::Provider;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::kubernetes::objects::Release;
+use trialnet_model::kubernetes::yaml;
+use trialnet_model::sync::lock;
+
+use super::cluster_scoped::{Names, Owner, explain_refusal};
+use super::helm::Helm;
+use super::post_renderer::split_documents;
+use crate::api::dynamic::Kinds;
+use crate::run::Environment;
+
+/// The state of the run's releases.
+#[derive(Default)]
+pub(super) struct Releases {
+    /// The owner of a release's cluster-scoped objects, by the name of each release in which a check has found any.
+    owners: Mutex<BTreeMap<String, Owner>>,
+}
+
+/// An object that a chart has rendered.
+struct Rendered {
+    object: Value,
+    /// The path of its template in the chart.
+    template: Option<String>,
+}
+
+impl Releases {
+    /// Installs or upgrades a release that has passed [`Self::check`].
+    pub(super) async fn upgrade(&self, env: &Environment, release: &Release) -> Result<(), InfraError> {
+        let owner = lock(&self.owners).get(&release.name).cloned();
+        let owner = owner.as_ref();
+        Helm { env, release, owner }.upgrade().await
+    }
+
+    /// Checks that the cluster knows the kinds of the release's objects, and that all of them will be removed with the
+    /// run.
+    pub(super) async fn check(&self, env: &Environment, kinds: &Kinds, release: &Release) -> Result<(), InfraError> {
+        let namespace = &env.scope.namespace;
+        let mut helm = Helm {
+            env,
+            release,
+            owner: None,
+        };
+        let (text, failure) = match helm.dry_run().await {
+            Ok(text) => (text, None),
+            // Helm also fails if a cluster-scoped object exists under its original name, or may not be read.
+            Err(failure) => (helm.template().await.unwrap_or_default(), Some(failure)),
+        };
+        let is_local = env.cluster.provider != Provider::Existing;
+        let objects = parse(&text)?;
+        let cluster_scoped = find_cluster_scoped(&objects, kinds, namespace, is_local)?;
+        if cluster_scoped.is_empty() {
+            return failure.map_or_else(|| check_namespaced(&objects, kinds, namespace), Err);
+        }
+        let owner = read_owner(env).await?;
+        helm.owner = Some(&owner);
+        let confined = parse(&helm.dry_run().await?)?;
+        let cluster_scoped = [
+            cluster_scoped,
+            find_cluster_scoped(&confined, kinds, namespace, is_local)?,
+        ]
+        .concat();
+        check_confined(&confined, &owner, &Names::of(cluster_scoped))?;
+        check_namespaced(&confined, kinds, namespace)?;
+        lock(&self.owners).insert(release.name.clone(), owner);
+        Ok(())
+    }
+}
+
+impl Rendered {
+    /// Names the object and its template, such as `ClusterRole read (node/templates/rbac.yaml)`.
+    fn describe(&self) -> String {
+        let [kind, name] = [&self.object["kind"], &self.object["metadata"]["name"]].map(Value::as_str);
+        let template = self.template.as_ref().map_or_default(|path| format!(" ({path})"));
+        format!("{} {}{template}", kind.unwrap_or_default(), name.unwrap_or_default())
+    }
+}
+
+/// Parses the YAML that Helm prints, in which a comment names the template of each document.
+fn parse(text: &str) -> Result<Vec<Rendered>, InfraError> {
+    let mut rendered = Vec::new();
+    for document in split_documents(text) {
+        let template = document.lines().find_map(|line| line.strip_prefix("# Source: "));
+        let objects = yaml::parse_objects(&document).context(InfraCode::ObjectInvalid, "helm printed invalid YAML")?;
+        // The messages of an OCI registry parse as a document without a kind.
+        for object in objects.into_iter().filter(|object| !object["kind"].is_null()) {
+            let template = template.map(str::to_owned);
+            rendered.push(Rendered { object, template });
+        }
+    }
+    Ok(rendered)
+}
+
+/// Returns the cluster-scoped objects among `objects`.
+///
+/// # Errors
+/// `infra/object-refused`, with the name of each that the run with this `namespace` may not create.
+fn find_cluster_scoped<'a>(
+    objects: &'a [Rendered],
+    kinds: &Kinds,
+    namespace: &str,
+    is_local: bool,
+) -> Result<Vec<&'a Value>, InfraError> {
+    let (mut found, mut refusals) = (Vec::new(), Vec::new());
+    for rendered in objects.iter().filter(|one| kinds.is_cluster_scoped(&one.object)) {
+        if !is_local {
+            refusals.push(rendered.describe());
+        } else if let Some(reason) = explain_refusal(&rendered.object, namespace) {
+            refusals.push(format!("{} {reason}", rendered.describe()));
+        }
+        found.push(&rendered.object);
+    }
+    if refusals.is_empty() {
+        return Ok(found);
+    }
+    let rule = match is_local {
+        true => "would affect the cluster outside the run",
+        false => "trialnet creates only on a local cluster",
+    };
+    let message = format!(
+        "the chart has cluster-scoped objects that {rule}: {}",
+        refusals.join("; ")
+    );
+    Err(InfraError::new(InfraCode::ObjectRefused, message).with_help("turn these objects off in `values`"))
+}
+
+/// Checks that the post-renderer has left nothing to do in `objects`. Helm 3 does not pass hooks to it.
+fn check_confined(objects: &[Rendered], owner: &Owner, names: &Names) -> Result<(), InfraError> {
+    for rendered in objects {
+        let mut confined = rendered.object.clone();
+        owner.confine(&mut confined, names);
+        if confined != rendered.object {
+            let message = format!(
+                "{} is or refers to a cluster-scoped object, and helm does not let trialnet rename it",
+                rendered.describe()
+            );
+            let help = "if it is a hook, use Helm 4; or turn the object off in `values`";
+            return Err(InfraError::new(InfraCode::ObjectRefused, message).with_help(help));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the `objects` that are not cluster-scoped have a known kind, and belong in `namespace`.
+fn check_namespaced(objects: &[Rendered], kinds: &Kinds, namespace: &str) -> Result<(), InfraError> {
+    for Rendered { object, template } in objects {
+        if !kinds.is_cluster_scoped(object) {
+            let manifest = kinds.to_manifest(object.clone(), namespace);
+            manifest.map_err(|error| error.prefixed(template.as_deref().unwrap_or("the chart")))?;
+        }
+    }
+    Ok(())
+}
+
+async fn read_owner(env: &Environment) -> Result<Owner, InfraError> {
+    let namespace = env.scope.namespace.clone();
+    let found = env.api.get::<Namespace>(None, &namespace).await?;
+    let missing = || InfraError::new(InfraCode::ObjectMissing, format!("the namespace {namespace} is gone"));
+    Ok(Owner {
+        uid: found.and_then(|found| found.uid()).ok_or_else(missing)?,
+        run: env.options.run_id.clone(),
+        namespace,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::cluster_scoped::tests::owner;
+    use super::*;
+    use crate::api::dynamic::tests::kinds;
+
+    const CHART: &str = "Pulled: registry.example/node:0.1.0
+---
+# Source: node/templates/pod.yaml
+{ apiVersion: v1, kind: Pod, metadata: { name: node } }
+---
+# Source: node/templates/rbac.yaml
+{ apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: { name: read } }
+";
+
+    #[tokio::test]
+    async fn cluster_scoped_objects_are_refused_by_name_unless_the_cluster_is_local() {
+        let (kinds, objects) = (kinds().await, parse(CHART).unwrap());
+        let found = find_cluster_scoped(&objects, &kinds, "ns", true).unwrap();
+        assert_eq!(found, [&objects[1].object]);
+        check_namespaced(&objects, &kinds, "ns").unwrap();
+        let error = find_cluster_scoped(&objects, &kinds, "ns", false).unwrap_err();
+        let expected = "only on a local cluster: ClusterRole read (node/templates/rbac.yaml)";
+        assert!(error.message().ends_with(expected), "{error}");
+
+        let objects = parse("{ apiVersion: v1, kind: Namespace, metadata: { name: other } }").unwrap();
+        let error = find_cluster_scoped(&objects, &kinds, "ns", true).unwrap_err();
+        assert!(error.message().contains("Namespace other is of a kind"), "{error}");
+    }
+
+    #[test]
+    fn an_object_that_has_bypassed_the_post_renderer_is_refused() {
+        let mut objects = parse(CHART).unwrap();
+        let names = Names::of(objects.iter().map(|rendered| &rendered.object));
+        let error = check_confined(&objects, &owner(), &names).unwrap_err();
+        assert!(error.message().starts_with("ClusterRole read "), "{error}");
+        owner().confine(&mut objects[1].object, &names);
+        check_confined(&objects, &owner(), &names).unwrap();
+    }
+}
