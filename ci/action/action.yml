@@ -19,8 +19,8 @@ inputs:
     default: "false"
   version:
     description: >-
-      The release to install if trialnet is not on PATH. By default, it is the release of this action's tag, or a build
-      of this action's source if there is no such release.
+      The release to install if trialnet is not on PATH. By default, it is the release of this action's tag, or else the
+      published build of this action's source. Without either, the action compiles that source.
   create-cluster:
     description: Whether to create a kind cluster. With `false`, trialnet uses the current context.
     default: "true"
@@ -99,11 +99,22 @@ runs:
         SHARD: ${{ inputs.shard }}
         MERGE: ${{ inputs.merge }}
         SHARDS_DIR: ${{ runner.temp }}/trialnet-shards/${{ inputs.artifact }}
-      run: '"$GITHUB_ACTION_PATH/run.sh"'
+      # The runner signals only this shell.
+      run: 'exec "$GITHUB_ACTION_PATH/run.sh"'
 
     - name: Upload the run directories
       if: always() && steps.run.outputs.run-dir != ''
       uses: actions/upload-artifact@v7
       with:
         name: ${{ inputs.artifact }}${{ steps.run.outputs.artifact-suffix }}
-        path: ${{ steps.run.outputs.run-dir }}
+        # After a cancellation, trialnet may still be replacing its reports.
+        path: |
+          ${{ steps.run.outputs.run-dir }}
+          !${{ steps.run.outputs.run-dir }}/**/*.new
+
+    - name: Wait for the teardown of a cancelled run
+      if: always() && steps.run.outputs.state-dir != ''
+      shell: bash
+      env:
+        STATE_DIR: ${{ steps.run.outputs.state-dir }}
+      run: 'exec "$GITHUB_ACTION_PATH/finish.sh"'

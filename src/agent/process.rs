@@ -2,8 +2,9 @@
 
 pub(crate) mod assertions;
 #[cfg(target_os = "linux")]
-pub(crate) mod clock;
+pub mod clock;
 pub mod cpu_wait;
+mod entry_point;
 pub mod launch;
 pub(crate) mod log_pipe;
 pub(crate) mod pipelines;

@@ -192,6 +192,7 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
         _ if name.contains('/') => task.directory.join(name),
         _ => name.into(),
     });
+    launch::inherit_hidden(command.as_std_mut());
     launch::unset_inherited(command.as_std_mut(), &task.unset_env);
     command.args(words.iter().skip(1)).process_group(0);
     secrets::set_env(command.as_std_mut(), &task.env).context(InfraCode::Command, format!("cannot start `{name}`"))?;

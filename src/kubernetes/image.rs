@@ -12,6 +12,7 @@ mod elf;
 mod inspect;
 mod libraries;
 mod load;
+mod loader;
 mod stores;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ pub use agent::{Agent, Platform, find_agent};
 use archive::{Content, Files, Layer};
 use elf::{Elf, ElfError};
 pub use inspect::add_entry_point;
+pub(crate) use inspect::read_entry_point;
 use itertools::Itertools as _;
 pub use load::{check_loading, copy_from_host, load};
 use sha2::{Digest as _, Sha256};
@@ -204,13 +206,16 @@ pub fn from_agent(binary: &Path) -> Result<BuiltImage, InfraError> {
         // A dynamically linked binary must be started as `ld.so --library-path DIRS BINARY`, and there is no shell. The
         // kernel builds that command line from two nested scripts (execve(2)), each of which adds its interpreter, one
         // argument and its own path. So the inner script's path doubles as DIRS, a list separated by colons, and
-        // `trialnet_agent::command::args` removes the outer one's.
+        // `trialnet_agent::command::args` removes the outer one's. The launcher stands in for `ld.so`.
         let (ld, lib) = (format!("{AGENT_DIR}/ld.so"), format!("{AGENT_DIR}/lib"));
         let (inner, program) = (format!("{lib}:/start"), format!("{AGENT_DIR}/trialnet"));
         add_executable(files, AGENT_PATH, Content::Text(format!("#!{inner} {program}\n")));
-        add_executable(files, inner, Content::Text(format!("#!{ld} --library-path\n")));
+        let launcher = format!("{AGENT_DIR}/launcher");
+        add_executable(files, inner, Content::Text(format!("#!{launcher} --library-path\n")));
+        add_executable(files, launcher, Content::Bytes(loader::launcher(elf.arch, &ld)));
         add_executable(files, program, content);
-        add_executable(files, ld, Content::Part(libraries::open(loader)?));
+        let patched = loader::without_preload_file(&libraries::open(loader)?)?;
+        add_executable(files, ld, Content::Bytes(patched));
         for (path, part) in libraries::find(loader, binary, AGENT_DIR, "")? {
             let name = path.file_name().unwrap_or_default();
             add_executable(files, Path::new(&lib).join(name), Content::Part(part));

@@ -207,6 +207,8 @@ pub struct Image {
     pub name: String,
     /// The binary's path in the image, or its name on the image's PATH; `None` runs the trialnet binary.
     pub program: Option<String>,
+    /// How the pod searches the image for the binary, if `program` is only a guess.
+    pub search: Option<trialnet_agent::process::launch::ProgramSearch>,
     /// The `imagePullPolicy` of containers that use this image.
     pub pull: PullPolicy,
     /// Whether the image contains the run's agent. Otherwise an init container copies the agent into the pod.

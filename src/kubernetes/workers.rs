@@ -168,6 +168,7 @@ async fn prepare_image(env: &Environment, spec: &WorkerSpec) -> Result<Image, In
         return Ok(Image {
             name: name.clone(),
             program: None,
+            search: None,
             pull: env.options.settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
             has_agent: false,
         });
@@ -184,6 +185,7 @@ async fn prepare_image(env: &Environment, spec: &WorkerSpec) -> Result<Image, In
     Ok(Image {
         name: built.tag,
         program: None,
+        search: None,
         pull: PullPolicy::Never,
         has_agent: false,
     })

@@ -155,6 +155,7 @@ mod tests {
             binary: Some(binary.to_owned()),
             download: None,
             program: String::new(),
+            guesses: None,
             image: None,
             hint: "make it".to_owned(),
             table: String::new(),

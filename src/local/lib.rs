@@ -16,6 +16,7 @@ mod deploy;
 mod disks;
 mod exposure;
 mod home;
+mod host_support;
 mod mechanism;
 mod ops;
 mod probe;
@@ -48,6 +49,7 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Ms, NodeName, StopLimits};
 use trialnet_tasks as tasks;
 
+pub use self::host_support::{try_clock_skew, try_disk_faults};
 pub use self::mechanism::describe_mechanism;
 
 /// The local supervisor's name in messages.

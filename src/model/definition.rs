@@ -158,8 +158,14 @@ pub struct Executable {
     pub download: Option<Box<Download>>,
     /// The container image; see [`Version::image`](crate::Version::image).
     pub image: Option<String>,
-    /// The binary's name or path in `image`; `None` for the file name of `binary`.
+    /// The file name of the `binary` that `image` replaces on this backend.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_binary: Option<String>,
+    /// The binary's name or path in `image`; `None` to search the image for it.
     pub program: Option<String>,
+    /// Whether `program` comes from the defaults of another binary or image, so that `image` may lack it.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub inherits_program: bool,
     /// The user ID that runs the program in a pod; `None` for 1000.
     pub user: Option<u32>,
 }
@@ -182,6 +188,8 @@ impl Executable {
             binary: source.binary.clone(),
             download: source.download.clone(),
             image: source.image.clone(),
+            replaced_binary: source.replaced_binary.clone(),
+            inherits_program: self.program.is_none() && (self.is_set() || defaults.inherits_program),
             program: self.program.or_else(|| defaults.program.clone()).or_else(file_name),
             user: self.user.or(defaults.user),
         }

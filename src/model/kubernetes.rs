@@ -61,6 +61,9 @@ pub struct Kubernetes {
     /// The images to use instead of binaries on the host, by the file name of the binary.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<String, String>,
+    /// The name or path of the program in some of the `images`, by the same key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub image_programs: BTreeMap<String, String>,
     /// The traffic that the run's NetworkPolicy blocks.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub isolation: Isolation,

@@ -61,6 +61,13 @@ impl EventStore {
         }
     }
 
+    /// Writes the reports of a run that has not ended. The end of the run writes them again, and reports an error.
+    pub(crate) fn write_early_reports(&self) {
+        if let Err(error) = self.run_dir.write_early_reports() {
+            tracing::debug!("cannot write the early reports: {}", with_causes(&error));
+        }
+    }
+
     /// Adds an infrastructure finding to `report` if a write to the run directory failed, because `trialnet judge`
     /// cannot recompute the verdict from incomplete files. If the report's verdict is more severe, it stays unchanged.
     pub(crate) fn with_write_error(&self, mut report: Report) -> Report {

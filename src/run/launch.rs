@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::mpsc;
 use trialnet_agent::registry;
@@ -27,6 +27,10 @@ use crate::backend::create_deployer;
 use crate::event_store::EventStore;
 use crate::load::validation_options;
 use crate::options::{Mode, RunOptions, RunOutcome, run_id};
+
+/// How long an interrupted run may take to end before its reports are written anyway, and the interval for updating
+/// them. A CI service kills a cancelled job within seconds, but a teardown can take minutes.
+pub const EARLY_REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs a scenario on the backend for which it was loaded. Each event is first stored in the run directory, and then
 /// passed to `watch` together with that directory's path. In a scenario with `[networks]`, each network's events come
@@ -185,6 +189,7 @@ impl Launch {
             stores,
             reports: BTreeMap::new(),
             server: None,
+            has_current_reports: false,
             watch: &mut watch,
         });
         let mut sinks = Vec::new();
@@ -206,7 +211,18 @@ impl Launch {
                 keep: options.keep,
             });
         }
-        let results = trialnet_engine::run_networks(setups).await;
+        let write_early_reports = async {
+            options.cancel.stop.cancelled().await;
+            loop {
+                tokio::time::sleep(EARLY_REPORT_DELAY).await;
+                lock(outputs).write_early_reports();
+            }
+        };
+        let results = tokio::select! {
+            biased;
+            results = trialnet_engine::run_networks(setups) => results,
+            never = write_early_reports => never,
+        };
         let leftovers: Vec<_> = results.into_iter().flat_map(|finished| finished.leftovers).collect();
         let server = lock(outputs).server.take();
         // Setting the leftovers lets `trialnet down` return, and nothing may be left by then.
@@ -233,6 +249,8 @@ struct Outputs<'a> {
     /// The reports of the networks whose records have ended, by position.
     reports: BTreeMap<usize, Report>,
     server: Option<trialnet_control::Server>,
+    /// Whether early reports have been written since the last finding.
+    has_current_reports: bool,
     watch: &'a mut (dyn FnMut(&Path, &Event) + Send),
 }
 
@@ -253,7 +271,17 @@ impl Outputs<'_> {
                     self.combine_reports();
                 }
             }
-            Event::Record(_) | Event::Finding(_) | Event::Step(_) => {}
+            Event::Finding(_) => self.has_current_reports = false,
+            Event::Record(_) | Event::Step(_) => {}
+        }
+    }
+
+    /// Writes the reports of the whole run, unless it has ended or they are current.
+    fn write_early_reports(&mut self) {
+        let has_ended = self.reports.len() == self.plan.networks().len();
+        if let Some(store) = self.stores.last().filter(|_| !has_ended && !self.has_current_reports) {
+            store.write_early_reports();
+            self.has_current_reports = true;
         }
     }
 

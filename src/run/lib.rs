@@ -5,6 +5,7 @@
 
 pub mod backend;
 pub mod detached;
+pub mod prerequisites;
 pub mod scheduler;
 
 mod event_store;
@@ -14,6 +15,6 @@ mod load;
 mod options;
 
 pub use self::installed::find_installed_version;
-pub use self::launch::run;
+pub use self::launch::{EARLY_REPORT_DELAY, run};
 pub use self::load::{download_binaries, host_inputs, load, load_all, reload_saved_states, validation_options};
 pub use self::options::{Mode, RunOptions, RunOutcome, run_id};

@@ -10,6 +10,7 @@ mod differing;
 mod expect;
 mod explore;
 mod groups;
+mod images;
 mod matrix;
 mod network;
 mod networks;
@@ -34,6 +35,7 @@ pub(crate) use self::differing::add_differing_groups;
 pub(crate) use self::expect::*;
 pub(crate) use self::explore::*;
 pub(crate) use self::groups::{add_default_roles, expand_validators};
+pub(crate) use self::images::*;
 pub(crate) use self::matrix::{Case, Matrix, cases, run_name};
 pub(crate) use self::network::*;
 pub(crate) use self::networks::{NamedNetwork, split_networks};
@@ -170,8 +172,8 @@ tables! {
         /// An existing namespace to run in, which other workloads and runs may share. Default: a new one for each run.
         namespace: String,
         /// Images to use instead of binaries on the host, by the file name of the `binary`, for example
-        /// { "cometbft-0.38.17" = "registry.example/cometbft:0.38.17" }.
-        images: Named<String>,
+        /// { "cometbft-0.38.17" = "registry.example/cometbft:0.38.17" }. A table also names the `program`.
+        images: Named<Replacement>,
         /// The traffic that the run's NetworkPolicy blocks. Default: "full".
         isolation: Isolation,
         /// Further destinations that the run's pods may connect to: address ranges such as "10.20.0.0/16", and the

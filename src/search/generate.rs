@@ -18,7 +18,7 @@ use trialnet_model::Plan;
 use trialnet_model::plan::explore::Feature;
 use trialnet_scenario::LoadedScenario;
 
-pub use self::base::Base;
+pub use self::base::{Base, MissingMechanism};
 use self::builder::Builder;
 use self::features::Features;
 pub(crate) use self::rules::makes_targets_faulty;
@@ -32,12 +32,12 @@ pub struct Generator {
 
 impl Generator {
     /// Creates the generator for the network and the load of `scenario`. Its steps and its `[chaos]` are ignored.
-    /// Without `has_fuse`, no candidate needs the FUSE file system.
+    /// No candidate needs one of the `missing` mechanisms.
     ///
     /// # Errors
     /// The reason why this scenario cannot be explored, or what is wrong with its `[explore]`.
-    pub fn new(scenario: &LoadedScenario, has_fuse: bool) -> Result<Self, String> {
-        let base = Base::new(scenario, has_fuse)?;
+    pub fn new(scenario: &LoadedScenario, missing: Vec<MissingMechanism>) -> Result<Self, String> {
+        let base = Base::new(scenario, missing)?;
         let features = Features::find(&base)?;
         Ok(Self { base, features })
     }

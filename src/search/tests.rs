@@ -16,5 +16,5 @@ pub(crate) fn options(backend: BackendKind) -> Options {
 /// Returns the generator for the base scenario `text`, or why it cannot be explored.
 pub(crate) fn generator_of(text: &str, backend: BackendKind) -> Result<Generator, String> {
     let runs = load_all_text("base", text, &options(backend)).unwrap();
-    Generator::new(&runs[0], true)
+    Generator::new(&runs[0], Vec::new())
 }

@@ -246,7 +246,11 @@ fn doctor_lists_host_checks_and_no_missing_binaries() {
         .env("PATH", "/no/such/directory")
         .output()
         .unwrap();
-    let filters = vec![(r"(run registry +)\S+", "${1}PATH"), (r"up to \d+", "up to N")];
+    let filters = vec![
+        (r"(run registry +)\S+", "${1}PATH"),
+        (r"up to \d+", "up to N"),
+        (r"\w+ +(disk faults|clock skew) .*\n(?: .*\n)*", "STATE    ${1}\n"),
+    ];
     insta::with_settings!({ filters => filters }, { insta::assert_snapshot!("doctor", transcript(&output)) });
 }
 

@@ -253,6 +253,27 @@ fn without_a_release_the_github_action_caches_a_build_of_its_source() {
     assert_eq!(find_in_action(dir.path(), "v0.1.0"), None);
 }
 
+#[test]
+fn the_github_action_prefers_the_published_build_of_its_source() {
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(root(), dir.path().join("action")).unwrap();
+    // This `gh` has no release for the action's ref, and any file in the release `builds`.
+    let gh = "#!/bin/sh\n[ \"$2 $3\" = 'download builds' ] || exit 1\necho \"$5\" >requested\n\
+              mkdir -p packed/trialnet && touch packed/trialnet/trialnet && tar -C packed -czf \"$5\" trialnet\n";
+    std::fs::write(dir.path().join("gh.txt"), gh).unwrap();
+    let installed = Command::new("install")
+        .args(["gh.txt", "gh"])
+        .current_dir(&dir)
+        .status();
+    assert!(installed.unwrap().success());
+
+    assert_eq!(find_in_action(dir.path(), "").unwrap(), "", "there is nothing to build");
+    let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+    assert!(Path::new(read("path").trim()).join("trialnet").is_file());
+    let name = regex::Regex::new(r"^trialnet-[a-z]+-(amd|arm)64-[0-9a-f]{40}\.tar\.gz\n$").unwrap();
+    assert!(name.is_match(&read("requested")), "{}", read("requested"));
+}
+
 /// Runs the first step of the action in `dir/action` with the input `version`. Returns its outputs; `None` if it fails.
 fn find_in_action(dir: &Path, version: &str) -> Option<String> {
     std::fs::write(dir.join("output"), "").unwrap();

@@ -282,6 +282,7 @@ fn program_on_path(binary: &str, hint: &str) -> Program {
         download: None,
         image: None,
         program: binary.to_owned(),
+        guesses: None,
         hint: hint.to_owned(),
         table: String::new(),
         unset_env: Vec::new(),

@@ -34,6 +34,7 @@ mod multiple_files;
 mod output;
 mod programs;
 mod regions;
+mod restricted_host;
 mod scenario;
 mod secrets;
 mod selection;

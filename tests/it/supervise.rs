@@ -62,6 +62,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         version: "test".to_owned(),
         agent_command: vec![support::instrumented_exe().display().to_string()],
         program: None,
+        search: None,
         args: ["testnode"].iter().chain(args).map(|arg| (*arg).to_owned()).collect(),
         env: BTreeMap::new(),
         unset_env: Vec::new(),

@@ -9,6 +9,8 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,7 @@ use nix::sys::signal::Signal;
 use object::read::elf::{ElfFile64, ProgramHeader as _};
 use object::{Architecture, Endianness, Object as _, ObjectSegment as _, ObjectSymbol as _};
 use procfs::process::{MMapPath, Process};
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 
 use crate::process::process_table;
@@ -85,6 +88,10 @@ const JUMP_SIZE: usize = 5;
 
 /// How long to try to stop a process at a point at which it can be patched.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a host needs for [`set_skew`].
+pub(crate) const HELP: &str = "`clock_skew` needs x86-64, `kernel.yama.ptrace_scope` at most 1, and a kernel that \
+                               allows writes to /proc/PID/mem (the boot option `proc_mem.force_override=always`)";
 
 /// The unpatched vDSO, which is the same in all processes. It is read from the first one, before any is patched.
 static ORIGINAL: OnceLock<Vdso> = OnceLock::new();
@@ -207,6 +214,32 @@ pub(crate) fn set_skew(pid: u32, skew: ClockSkew, is_paused: bool) -> io::Result
     written
 }
 
+/// Skews the clock of an idle child process that runs `exe`, trialnet's executable.
+///
+/// # Errors
+/// `infra/unsupported` if this host does not allow that.
+pub fn try_on_child(exe: &Path) -> Result<(), InfraError> {
+    let mut command = Command::new(exe);
+    // The runner waits for a task on its standard input.
+    command
+        .arg(crate::runner::SUBCOMMAND)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut child = command
+        .spawn()
+        .context(InfraCode::StartFailed, "cannot start a process")?;
+    // `spawn` can return before the kernel has mapped the vDSO. The arguments appear after that.
+    let (arguments, deadline) = (format!("/proc/{}/cmdline", child.id()), Instant::now() + STOP_TIMEOUT);
+    while std::fs::read(&arguments).is_ok_and(|bytes| bytes.is_empty()) && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    let patched = set_skew(child.id(), ClockSkew::default(), false);
+    // The process may have exited already.
+    drop(child.kill().and_then(|()| child.wait()));
+    let patched = patched.context(InfraCode::Unsupported, "cannot skew the clock of a process");
+    patched.map_err(|error| error.with_help(HELP))
+}
+
 /// Stops all threads of a process, so that none is at an address for which `is_critical` is true.
 fn stop_outside(pid: u32, is_critical: impl Fn(u64) -> bool) -> io::Result<()> {
     let deadline = Instant::now() + STOP_TIMEOUT;
@@ -235,7 +268,6 @@ fn stop_outside(pid: u32, is_critical: impl Fn(u64) -> bool) -> io::Result<()> {
 #[cfg(all(test, target_arch = "x86_64"))]
 mod tests {
     use std::io::{BufRead as _, BufReader, Write as _};
-    use std::process::{Command, Stdio};
 
     use super::*;
 

@@ -7,22 +7,54 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::unistd::{AccessFlags, access, getuid};
+use serde::{Deserialize, Serialize};
+use trialnet_template::Variables;
+
+use super::entry_point::Container;
 
 /// The exit code of a container whose image lacks the binary to run. A shell uses the same code for an unknown command.
 pub const NOT_FOUND_CODE: u8 = 127;
 /// The prefix of the last log line of a container whose image has no usable binary. The reason follows it.
 pub const NOT_FOUND_PREFIX: &str = "trialnet: no binary to run: ";
+/// The prefix that replaces `LD_` in the environment of a dynamically linked agent, so that its loader ignores the
+/// variables that are meant for the node.
+pub const HIDDEN_PREFIX: &str = "LD@";
+
+/// The places to look for the program of an image, if the scenario does not name it. The first match counts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgramSearch {
+    /// The names or paths that the program may have.
+    pub names: Vec<String>,
+    /// The command lines that may start the program, such as the image's entry point.
+    pub commands: Vec<Vec<String>>,
+}
 
 /// Logs `reason` after [`NOT_FOUND_PREFIX`], for the Kubernetes backend to find, and returns [`NOT_FOUND_CODE`].
 pub(crate) fn report_not_found(reason: impl std::fmt::Display) -> u8 {
     // If the log cannot be written, the exit code is all that is left.
     drop(writeln!(io::stderr(), "{NOT_FOUND_PREFIX}{reason}"));
     NOT_FOUND_CODE
+}
+
+/// Returns the original name of an environment variable with the [`HIDDEN_PREFIX`]; `None` for any other.
+pub(crate) fn reveal(name: &OsString) -> Option<OsString> {
+    let rest = name.as_encoded_bytes().strip_prefix(HIDDEN_PREFIX.as_bytes())?;
+    Some(OsString::from_vec([b"LD_", rest].concat()))
+}
+
+/// Gives `command` the variables that are hidden from this process. Call this before setting its own variables.
+pub(crate) fn inherit_hidden(command: &mut Command) {
+    for (name, value) in std::env::vars_os() {
+        if let Some(original) = reveal(&name) {
+            command.env_remove(name).env(original, value);
+        }
+    }
 }
 
 /// Keeps `command` from inheriting the environment variables whose names start with one of `prefixes`. Call this before
@@ -35,22 +67,62 @@ pub(crate) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
     }
 }
 
-/// Returns the absolute path of `binary` in this container. Call it before leaving the image's working directory.
+/// Renders the `templates` of prefixes for [`unset_inherited`], in which `program` is the file name of `binary`. A
+/// program can know itself by the name of a symbolic link, or by that of its target.
+pub(crate) fn render_prefixes(templates: &[String], binary: &Path) -> io::Result<Vec<String>> {
+    let mut prefixes = Vec::new();
+    for path in [binary, &binary.canonicalize()?] {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let variables = Variables::default().with("program", &name.into());
+        for template in templates {
+            prefixes.push(variables.render(template).map_err(io::Error::other)?);
+        }
+    }
+    Ok(prefixes)
+}
+
+/// Returns the absolute path of the program in this container: the result of the `program_search`, or without one,
+/// `binary`. Call it before leaving the image's working directory.
 ///
 /// # Errors
 /// If there is no such executable. The error lists the places searched, and the scenario key to set in `table`.
-pub(crate) fn find_binary(binary: &Path, env: &BTreeMap<String, String>, table: &str) -> Result<PathBuf, String> {
-    let path = env.get("PATH").map(OsString::from).or_else(|| std::env::var_os("PATH"));
+pub(crate) fn find_binary(
+    binary: &Path,
+    program_search: Option<&ProgramSearch>,
+    env: &BTreeMap<String, String>,
+    table: &str,
+) -> Result<PathBuf, String> {
+    let variable = |name: &str| env.get(name).cloned().or_else(|| std::env::var(name).ok());
+    let path = OsString::from(variable("PATH").unwrap_or_default());
     let working_dir = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
-    search(binary, &path.unwrap_or_default(), &working_dir).map_err(|denied| {
+    let find = |name: &str| search(name.as_ref(), &path, &working_dir).ok();
+    let container = Container {
+        find: &find,
+        variable: &variable,
+    };
+    let mut names = vec![binary.display().to_string()];
+    let mut commands = &[][..];
+    if let Some(program_search) = program_search {
+        names.clone_from(&program_search.names);
+        commands = &program_search.commands;
+    }
+    let found = names.iter().find_map(|name| find(name));
+    let found = found.or_else(|| commands.iter().find_map(|command| container.find_program(command)));
+    found.ok_or_else(|| {
+        let first_words = commands.iter().filter_map(|command| command.first());
+        let mut tried = names.iter().chain(first_words);
+        let denied = tried.find_map(|name| search(name.as_ref(), &path, &working_dir).err()?);
         let places = match binary.components().count() {
             1 => "on the image's PATH, in its working directory or in /",
             _ => "in the image",
         };
-        let mut reason = format!(
-            "there is no executable `{}` {places}; set `program` in {table} to the binary's name or path",
-            binary.display()
-        );
+        let names = if names.is_empty() {
+            binary.display().to_string()
+        } else {
+            names.join("` or `")
+        };
+        let mut reason =
+            format!("there is no executable `{names}` {places}; set `program` in {table} to the binary's name or path");
         if let Some((path, owner)) = denied {
             let help = match owner {
                 0 => "rebuild the image so that all users may access it, since pods never run as root".to_owned(),
@@ -90,6 +162,36 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_name_precedes_the_entry_point() {
+        let root = tempfile::tempdir().unwrap();
+        for name in ["usual", "started"] {
+            fs::write(root.path().join(name), "").unwrap();
+            fs::set_permissions(root.path().join(name), fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        let env = [("PATH".to_owned(), root.path().display().to_string())].into();
+        let find = |name: &str, command: &str| {
+            let search = ProgramSearch {
+                names: vec!["absent".to_owned(), name.to_owned()],
+                commands: vec![vec![command.to_owned()]],
+            };
+            find_binary("absent".as_ref(), Some(&search), &env, "`[network]`")
+        };
+        assert_eq!(find("usual", "started"), Ok(root.path().join("usual")));
+        assert_eq!(find("other", "started"), Ok(root.path().join("started")));
+        let error = find("other", "sh").unwrap_err();
+        assert!(error.contains("no executable `absent` or `other`"), "{error}");
+    }
+
+    #[test]
+    fn prefixes_follow_the_name_of_the_binary_and_of_its_link() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("real"), "").unwrap();
+        std::os::unix::fs::symlink("real", root.path().join("link")).unwrap();
+        let prefixes = render_prefixes(&["{{ program | upper }}_".to_owned()], &root.path().join("link"));
+        assert_eq!(prefixes.unwrap(), ["LINK_", "REAL_"]);
+    }
 
     #[test]
     fn a_binary_is_searched_on_path_and_then_in_the_working_directory() {

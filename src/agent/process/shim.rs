@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 
-use super::process_table;
+use super::{launch, process_table};
 
 /// Arguments of the subcommand `shim`.
 #[derive(Clone, Debug, clap::Args)]
@@ -65,7 +65,11 @@ pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
     };
     let error = match is_for_another_platform(binary) {
         true => exec_without_shell(&command),
-        false => Command::new(binary).args(args).exec(),
+        false => {
+            let mut command = Command::new(binary);
+            launch::inherit_hidden(&mut command);
+            command.args(args).exec()
+        }
     };
     fail(CANNOT_RUN, &format!("cannot run {}: {error}", binary.display()))
 }
@@ -85,14 +89,20 @@ fn is_for_another_platform(binary: &OsStr) -> bool {
 /// Executes `command`, which an emulator may still run. Unlike [`Command`], this does not hand a file that the kernel
 /// rejects to the shell, whose syntax error would look like a crash of the node.
 fn exec_without_shell(command: &[OsString]) -> std::io::Error {
-    let words = command.iter().map(|word| CString::new(word.as_encoded_bytes()));
-    match words.collect::<Result<Vec<_>, _>>() {
-        Ok(words) => {
-            let Err(errno) = nix::unistd::execv(&words[0], &words);
-            errno.into()
+    let execute = || {
+        let words = command.iter().map(|word| CString::new(word.as_encoded_bytes()));
+        let words: Vec<_> = words.collect::<Result<_, _>>()?;
+        let mut env = Vec::new();
+        for (name, value) in std::env::vars_os() {
+            let name = launch::reveal(&name).unwrap_or(name);
+            env.push(CString::new(
+                [name.as_encoded_bytes(), b"=", value.as_encoded_bytes()].concat(),
+            )?);
         }
-        Err(error) => error.into(),
-    }
+        nix::unistd::execve(&words[0], &words, &env).map_err(std::io::Error::from)
+    };
+    let Err(error) = execute();
+    error
 }
 
 /// Returns the parent's PID according to `/proc`. Unlike `getppid`, this also works if the parent is in an outer PID

@@ -18,8 +18,11 @@ use crate::wire::token::check_token;
 /// The configuration of the runner in a job's pod, which is mounted from a Secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobSpec {
-    /// The task, which the runner starts without waiting for a client.
+    /// The task, which the runner starts without waiting for a client. Its `unset_env` holds templates.
     pub task: Task,
+    /// The search for the task's binary; `None` if the scenario names it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search: Option<launch::ProgramSearch>,
     /// The port on 127.0.0.1 at which the runner serves [`JobRequest`]s.
     pub port: u16,
     /// The [digest](crate::wire::token::token_digest) of the token that clients must send.
@@ -45,9 +48,20 @@ pub(super) fn run(path: &Path) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match launch::find_binary(&spec.task.binary, &spec.task.env, &spec.task.table) {
-        Ok(binary) => spec.task.binary = binary,
+    let task = &mut spec.task;
+    match launch::find_binary(&task.binary, spec.search.as_ref(), &task.env, &task.table) {
+        Ok(binary) => task.binary = binary,
         Err(reason) => return launch::report_not_found(reason).into(),
+    }
+    if spec.search.is_some() {
+        // Messages then show the program that has run.
+        let found = task.binary.file_name().unwrap_or_default().display().to_string();
+        for name in task.commands.iter_mut().filter_map(|words| words.first_mut()) {
+            if task.aliases.contains(name) {
+                name.clone_from(&found);
+            }
+        }
+        task.aliases.push(found);
     }
     process_group::run(async {
         let mut signals = Signals::install()?;
@@ -67,7 +81,8 @@ fn log_error(error: &io::Error) {
     drop(writeln!(io::stderr(), "error: trialnet cannot run the job: {error}"));
 }
 
-async fn run_and_serve(spec: JobSpec) -> io::Result<()> {
+async fn run_and_serve(mut spec: JobSpec) -> io::Result<()> {
+    spec.task.unset_env = launch::render_prefixes(&spec.task.unset_env, &spec.task.binary)?;
     // The commands run as the same user. They must neither read the token from this process's memory, nor receive it
     // by taking the port first.
     #[cfg(target_os = "linux")]

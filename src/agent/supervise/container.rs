@@ -111,10 +111,11 @@ fn try_run(spec: &Path) -> io::Result<u8> {
         )));
     }
     if let Some(program) = &mut spec.program {
-        match launch::find_binary(program, &spec.env, &spec.table) {
+        match launch::find_binary(program, spec.search.as_ref(), &spec.env, &spec.table) {
             Ok(binary) => *program = binary,
             Err(reason) => return Ok(launch::report_not_found(reason)),
         }
+        spec.unset_env = launch::render_prefixes(&spec.unset_env, program)?;
     }
     #[cfg(target_os = "linux")]
     while spec.needs_fuse && !crate::data::disk::is_mounted(&spec.home) {

@@ -265,7 +265,8 @@ impl Node {
                 && ProcessId::from_pid(pid).is_some_and(ProcessId::is_alive)
             {
                 let message = format!("cannot skew the clock of process {pid}: {error}");
-                result = Err(self.error(InfraCode::Unsupported, message));
+                let error = self.error(InfraCode::Unsupported, message);
+                result = Err(error.with_help(crate::process::clock::HELP));
             }
         }
         result

@@ -22,6 +22,7 @@ use trialnet_model::{Ms, NodeName, StopLimits, Stress};
 
 use crate::net::proxy::SpecLink;
 use crate::net::udp_probe::UdpProbe;
+use crate::process::launch::ProgramSearch;
 use crate::wire::Outbox;
 
 /// The bytes that a supervisor appends to a partial line of output when the node stops writing, because the container
@@ -45,11 +46,15 @@ pub struct Spec {
     pub agent_command: Vec<String>,
     /// The path or name of the node's binary in the container; `None` to run trialnet's own binary (the devnode).
     pub program: Option<PathBuf>,
+    /// The search for the binary, if `program` is only a guess.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub search: Option<ProgramSearch>,
     /// The binary's command-line arguments.
     pub args: Vec<String>,
     /// The environment variables of the component's process, in addition to those that it inherits from the container.
     pub env: BTreeMap<String, String>,
-    /// Prefixes of the container's environment variables that the component's process does not inherit.
+    /// Prefixes of the container's environment variables that the component's process does not inherit. Each is a
+    /// template, in which `program` is the binary's file name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unset_env: Vec<String>,
     /// The name of the scenario's TOML table in which the user sets `program`, for error messages.

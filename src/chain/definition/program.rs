@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use trialnet_model::definition::spec::Program;
+use trialnet_model::definition::spec::{Program, repository_name};
 use trialnet_model::definition::{Component, Definition, Executable, Job};
 use trialnet_model::plan::binary::split_version;
 use trialnet_model::plan::service::Service;
@@ -105,20 +105,13 @@ pub(super) fn resolve_component(
         return Ok((resolved, Program::Trialnet));
     }
     let mut program = to_program(&resolved.executable, table);
-    let variables = with_program(Variables::default(), &program);
     if let Program::Chain { hint, unset_env, .. } = &mut program {
         let is_downloaded = resolved.executable.download.is_some();
         if is_node_version {
             if !is_downloaded {
                 *hint = describe_installation(chain, node, &resolved.executable)?;
             }
-            for prefix in chain.info().unset_env {
-                unset_env.push(
-                    variables
-                        .render(prefix)
-                        .map_err(|error| ChainError::of_template(&node.name, &error))?,
-                );
-            }
+            unset_env.extend(chain.info().unset_env.iter().map(|prefix| (*prefix).to_owned()));
         } else if chain.info().is_declarative
             && !is_downloaded
             && let Some(install) = chain.info().install_hint
@@ -185,12 +178,33 @@ fn describe_installation(chain: &dyn Chain, node: &Node, executable: &Executable
     Ok(format!("{install}{set_binary} in the scenario to use another binary"))
 }
 
+/// Returns the names that the program may have in an image; `None` if the scenario sets `program` for it.
+fn guess_names(executable: &Executable, binary_name: Option<&str>) -> Option<Vec<String>> {
+    if executable.program.is_some() && !executable.inherits_program {
+        return None;
+    }
+    let plain = binary_name.and_then(split_version).map(|(name, _)| name);
+    let mut names = Vec::new();
+    for name in [plain, executable.program.as_deref(), binary_name]
+        .into_iter()
+        .flatten()
+    {
+        if !names.iter().any(|known| known == name) {
+            names.push(name.to_owned());
+        }
+    }
+    Some(names)
+}
+
 /// Converts an executable to a [`Program`]. `table` names the TOML table that sets it, for error messages.
 fn to_program(executable: &Executable, table: String) -> Program {
     let file_name = executable
         .binary
         .as_deref()
         .and_then(|binary| binary.rsplit('/').next());
+    let binary_name = file_name.or(executable.replaced_binary.as_deref());
+    let program = executable.program.as_deref().or(binary_name);
+    let program = program.or(executable.image.as_deref().map(repository_name));
     let values = match executable.download {
         Some(_) => "the program's path in the archive",
         None => "a name on PATH or to a path",
@@ -199,12 +213,8 @@ fn to_program(executable: &Executable, table: String) -> Program {
         binary: executable.binary.clone(),
         download: executable.download.clone(),
         image: executable.image.clone(),
-        program: executable
-            .program
-            .as_deref()
-            .or(file_name)
-            .unwrap_or_default()
-            .to_owned(),
+        program: program.unwrap_or_default().to_owned(),
+        guesses: guess_names(executable, binary_name),
         hint: format!("set `binary` in {table} to {values}"),
         table,
         unset_env: Vec::new(),

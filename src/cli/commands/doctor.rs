@@ -3,6 +3,7 @@
 
 mod binaries;
 mod cluster;
+mod faults;
 mod host;
 
 use std::path::PathBuf;
@@ -23,7 +24,7 @@ use crate::error::Result;
 #[command(mut_arg("set", |flag| flag.requires("file")))]
 pub(crate) struct DoctorArgs {
     /// A scenario file: also check its capacity and binaries, and that the cluster admits its pods. Downloads the
-    /// binaries that have a `url`.
+    /// binaries that have a `url`. Faults that depend on a cluster node's kernel are tried on two short-lived pods.
     #[arg(value_hint = ValueHint::FilePath)]
     file: Option<PathBuf>,
 
@@ -57,6 +58,7 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
         None => return Ok(exit::INTERRUPTED),
         Some(downloaded) => checks.extend(downloaded.err().map(|error| CheckResult::error("download", &error))),
     }
+    let options = context.run_options(None, args.cluster.flags());
     let mut runs_host_binaries = true;
     if args.backend.uses_cluster() {
         let checked = match plans.is_empty() {
@@ -67,6 +69,14 @@ pub(super) async fn run(args: &DoctorArgs, context: Context<'_>) -> Result {
             Box::pin(cluster::checks(&args.cluster.flags(), &checked, !plans.is_empty())).await;
         checks.extend(cluster_checks);
         runs_host_binaries = provider != Some(Provider::Existing);
+        if exit_code(&checks) == exit::PASSED {
+            checks.extend(Box::pin(faults::check_cluster(&plans, &options)).await);
+        }
+    } else {
+        checks.extend(Box::pin(faults::check_host(&plans, &options)).await);
+    }
+    if cancel.stop.is_cancelled() {
+        return Ok(exit::INTERRUPTED);
     }
     match plans.is_empty() {
         true => checks.extend(binaries::list_installed()),

@@ -9,13 +9,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueHint};
 use trialnet_agent::binary::find_program;
-use trialnet_model::{BackendKind, Capability, Ms};
+use trialnet_model::{BackendKind, Ms, Plan};
 use trialnet_report::exit;
 use trialnet_report::run_dir::{HOME, create_git_ignored};
 use trialnet_report::table::table;
 use trialnet_report::ui::Ui;
+use trialnet_run::prerequisites;
 use trialnet_search::explore::{CandidateRunner, Limits, Search, Store, hash_inputs};
-use trialnet_search::generate::Generator;
+use trialnet_search::generate::{Generator, MissingMechanism};
 
 use super::context::Context;
 use super::jobs::JobsArg;
@@ -88,7 +89,7 @@ pub(crate) struct ExploreArgs {
 
 pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
     let ui = context.ui;
-    let generator = Arc::new(create_generator(args, context)?);
+    let generator = Arc::new(Box::pin(create_generator(args, context)).await?);
     if args.list {
         ui.out(&format_features(&generator));
         return Ok(exit::PASSED);
@@ -125,18 +126,61 @@ pub(super) async fn run(args: &ExploreArgs, context: Context<'_>) -> Result {
     Ok(exit::worst(codes))
 }
 
-fn create_generator(args: &ExploreArgs, context: Context<'_>) -> Result<Generator> {
+async fn create_generator(args: &ExploreArgs, context: Context<'_>) -> Result<Generator> {
     let backend = BackendKind::from(args.backend);
     let scenario = args.load.load_for_session(&args.base, backend, None, context.ui)?;
-    let has_fuse = backend.has(Capability::NodeAgent) || args.pods.is_none() && can_open_fuse();
-    Generator::new(&scenario, has_fuse).map_err(|reason| {
-        let message = format!("cannot explore {}: {reason}", args.base.display());
-        CommandError::new(exit::SCENARIO_INVALID, message)
-    })
+    let create = |missing| {
+        Generator::new(&scenario, missing).map_err(|reason| {
+            let message = format!("cannot explore {}: {reason}", args.base.display());
+            CommandError::new(exit::SCENARIO_INVALID, message)
+        })
+    };
+    // A mistake in the base is reported before anything is tried in a cluster.
+    let complete = create(Vec::new())?;
+    let missing = Box::pin(find_missing(args, scenario.plan.first(), context)).await?;
+    if missing.is_empty() {
+        Ok(complete)
+    } else {
+        create(missing)
+    }
 }
 
-fn can_open_fuse() -> bool {
-    std::fs::File::options().write(true).open("/dev/fuse").is_ok()
+/// Tries the mechanisms of faults where the candidates will run, and returns those that do not work.
+async fn find_missing(args: &ExploreArgs, plan: &Plan, context: Context<'_>) -> Result<Vec<MissingMechanism>> {
+    if args.pods.is_some() {
+        // Each pod tries the others.
+        return Ok(vec![MissingMechanism {
+            is_needed_by: prerequisites::DISK_FAULTS.is_needed_by,
+            reason: "the pods of --pods cannot mount a FUSE file system".to_owned(),
+        }]);
+    }
+    // The list names no cluster, and starts no pods.
+    if args.list && args.backend.uses_cluster() {
+        return Ok(Vec::new());
+    }
+    if args.backend.uses_cluster() {
+        context.ui.err("trying which faults the cluster supports");
+    }
+    let options = context.run_options(None, args.cluster.flags());
+    let trials = Box::pin(prerequisites::try_for(plan, &options, &|_| true)).await;
+    if context.cancel.stop.is_cancelled() {
+        return Err(CommandError::new(
+            exit::INTERRUPTED,
+            "interrupted before the first candidate",
+        ));
+    }
+    let mut missing = Vec::new();
+    for (prerequisite, result) in trials? {
+        let Err(error) = result else { continue };
+        if !args.list && args.worker_until.is_none() {
+            context.ui.err(&format!("leaving out {}: {error}", prerequisite.name));
+        }
+        missing.push(MissingMechanism {
+            is_needed_by: prerequisite.is_needed_by,
+            reason: error.to_string(),
+        });
+    }
+    Ok(missing)
 }
 
 fn format_features(generator: &Generator) -> String {

@@ -128,6 +128,7 @@ fn render_agents(args: &RenderArgs, plan: &Plan) -> Result<String, CommandError>
         own: Image {
             name,
             program: None,
+            search: None,
             pull: settings.pull_policy.unwrap_or(PullPolicy::IfNotPresent),
             has_agent: true,
         },
@@ -289,6 +290,7 @@ mod tests {
         let own = Image {
             name: "image".to_owned(),
             program: Some("node".to_owned()),
+            search: None,
             pull: PullPolicy::Never,
             has_agent: true,
         };

@@ -275,7 +275,7 @@ async fn run_single(
     ui: &Ui,
 ) -> Result<Suite> {
     options.run_dir.clone_from(&args.dir);
-    queued.record_start(journal, OWN_DIR).await;
+    queued.record_start(journal, OWN_DIR, &options).await;
     let number = queued.number_in(journal);
     let result = Box::pin(run_once(queued, options, args.clone(), None, journal, ui.clone())).await?;
     publish_result(args, &result, ui);
@@ -308,7 +308,11 @@ async fn run_suite(
     let mut exit_code = exit::PASSED;
     // Without runs, `--until-fail` would repeat nothing forever.
     if !runs.is_empty() {
-        exit_code = Box::pin(cluster::run_all(args, runs, options, journal, ui)).await;
+        exit_code = tokio::select! {
+            biased;
+            exit_code = Box::pin(cluster::run_all(args, runs, options, journal, ui)) => exit_code,
+            never = write_early_reports(options, journal) => never,
+        };
     }
     let wall_time = started.elapsed().into();
     let finished = lock(journal).finish(SuiteEnd { exit_code, wall_time });
@@ -324,6 +328,19 @@ async fn run_suite(
         error.with_help("pass --run-skipped to run them anyway").print(ui);
     }
     Ok(suite)
+}
+
+/// Keeps the reports of an interrupted suite current, in case the process is killed during the teardown. Never returns.
+async fn write_early_reports(options: &RunOptions, journal: &SharedJournal) -> u8 {
+    options.cancel.stop.cancelled().await;
+    let mut pause = trialnet_run::EARLY_REPORT_DELAY;
+    loop {
+        tokio::time::sleep(pause).await;
+        let began = Instant::now();
+        // The end of the suite writes them again, and reports an error.
+        drop(lock(journal).fold().write_reports());
+        pause = trialnet_run::EARLY_REPORT_DELAY.max(4 * began.elapsed());
+    }
 }
 
 /// Creates the directory of a suite, at the `given` path or else in the default location, and makes it the latest.

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::Mechanism;
-use trialnet_model::{Kubernetes, Provider};
+use trialnet_model::{Kubernetes, ObjectPatch, Provider};
 
 use super::kube_nodes::check_running;
 use crate::api::access::{self, Activity};
@@ -132,12 +132,28 @@ pub async fn detect(flags: &Flags, timeout: Duration) -> Result<Option<ClusterCa
     };
     let cluster = provider::choose_async(&Kubernetes::default(), flags).await?;
     Ok(Some(
-        Box::pin(capabilities(&api, &cluster, flags.namespace.as_deref())).await,
+        Box::pin(capabilities(&api, &cluster, flags.namespace.as_deref(), &[])).await,
     ))
 }
 
-/// Returns what `cluster` supports for runs in the shared `namespace`, or else in their own.
-async fn capabilities(api: &Api, cluster: &Cluster, namespace: Option<&str>) -> ClusterCapabilities {
+/// Detects which faults a run with these `settings` and `flags` can use.
+///
+/// # Errors
+/// If its cluster does not exist.
+pub async fn detect_for(settings: &Kubernetes, flags: &Flags) -> Result<ClusterCapabilities, InfraError> {
+    let cluster = provider::choose_async(settings, flags).await?;
+    let api = Api::new(cluster.client().await?).in_context(&cluster.context);
+    let namespace = flags.shared_namespace(settings);
+    Ok(Box::pin(capabilities(&api, &cluster, namespace, &settings.patches)).await)
+}
+
+/// Returns what `cluster` supports for runs with these `patches` in the shared `namespace`, or else in their own.
+async fn capabilities(
+    api: &Api,
+    cluster: &Cluster,
+    namespace: Option<&str>,
+    patches: &[ObjectPatch],
+) -> ClusterCapabilities {
     let list_nodes = async {
         access::require(api, Activity::KubeNodes, &BTreeSet::new()).await?;
         Ok::<_, InfraError>(api.list::<Node>(None, "").await?)
@@ -150,7 +166,7 @@ async fn capabilities(api: &Api, cluster: &Cluster, namespace: Option<&str>) -> 
     let spare = async {
         let open = names(is_schedulable)?;
         // One cluster node for the target, and one for the other nodes.
-        kube_nodes::reserve_kube_nodes(api, 1, true, &[]).await?;
+        kube_nodes::reserve_kube_nodes(api, 1, true, patches).await?;
         Ok(format!("{} schedulable cluster nodes: {}", open.len(), open.join(", ")))
     };
     let spare = spare.await;
@@ -221,7 +237,7 @@ mod tests {
             created: false,
             node_image: None,
         };
-        capabilities(&Api::new(client), &cluster, None).await
+        capabilities(&Api::new(client), &cluster, None, &[]).await
     }
 
     #[tokio::test(start_paused = true)]

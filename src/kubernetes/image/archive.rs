@@ -16,11 +16,12 @@ use super::elf::FilePrefix;
 /// The files of an image by absolute path, each with its mode.
 pub(super) type Files = BTreeMap<PathBuf, (u32, Content)>;
 
-/// An entry of an image's file system: a directory, a generated text file, or an ELF file without its debug sections.
+/// An entry of an image's file system: a directory, a generated file, or an ELF file without its debug sections.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Directory,
     Text(String),
+    Bytes(Vec<u8>),
     Part(FilePrefix),
 }
 
@@ -80,6 +81,7 @@ fn describe(files: &Files) -> io::Result<String> {
     for (path, (mode, content)) in files {
         let content = match content {
             Content::Part(part) => part.version()?,
+            Content::Bytes(bytes) => hex::encode(Sha256::digest(bytes)),
             Content::Directory | Content::Text(_) => format!("{content:?}"),
         };
         lines.push(format!("{path:?} {mode} {content}"));
@@ -133,6 +135,7 @@ fn write_layer(out: &mut impl Write, files: &Files) -> io::Result<()> {
         let (kind, length, reader): (_, _, Box<dyn Read>) = match content {
             Content::Directory => (EntryType::Directory, 0, Box::new(io::empty())),
             Content::Text(text) => (EntryType::Regular, text.len() as u64, Box::new(text.as_bytes())),
+            Content::Bytes(bytes) => (EntryType::Regular, bytes.len() as u64, Box::new(bytes.as_slice())),
             Content::Part(part) => (EntryType::Regular, part.length, Box::new(part.read())),
         };
         let (path, mut reader) = (path.trim_prefix("/"), reader.take(length));

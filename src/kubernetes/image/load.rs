@@ -35,8 +35,8 @@ pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraE
     loaded.context(InfraCode::ImageLoad, message)
 }
 
-/// Copies the image `name` from the host's container engine, if that has it, into the cluster nodes that are its
-/// containers. Otherwise the cluster shares the engine's images, or pulls the image.
+/// Copies the image `name` from the host's container engine, if that has it, into the cluster nodes. Otherwise the
+/// cluster shares the engine's images, or pulls the image.
 ///
 /// # Errors
 /// `infra/image-load`, with the output of the failed command.
@@ -64,13 +64,13 @@ async fn copy_into_stores(
     let engine = match provider {
         Provider::Kind | Provider::K3d => programs.engine,
         Provider::DockerDesktop => programs.docker,
-        Provider::Minikube | Provider::RancherDesktop | Provider::Existing => return Ok(()),
+        Provider::Minikube => return Box::pin(copy_into_minikube(programs.engine, cluster, name)).await,
+        Provider::RancherDesktop | Provider::Existing => return Ok(()),
     };
-    let Ok(inspected) = query(engine, &["image", "inspect", name]).await else {
+    let Some(inspected) = inspect_on_host(engine, name).await else {
         return Ok(());
     };
-    let inspected: Value = serde_json::from_str(&inspected)?;
-    let (id, reference) = (inspected[0]["Id"].as_str().unwrap_or_default(), full_reference(name));
+    let (id, reference) = (inspected["Id"].as_str().unwrap_or_default(), full_reference(name));
     let _lock = lock(cluster).await?;
     // containerd does not list the engine's image IDs, so a file on each cluster node records the one that was copied.
     let marker = format!("/run/trialnet-image-{}", name.replace('/', "%"));
@@ -88,7 +88,7 @@ async fn copy_into_stores(
         import.output().await?;
         // podman gives a short name the registry `localhost`, but the kubelet looks for it under `docker.io`.
         let in_podman = full_reference(&format!("localhost/{name}"));
-        let tags = inspected[0]["RepoTags"].as_array();
+        let tags = inspected["RepoTags"].as_array();
         if tags.is_some_and(|tags| tags.iter().any(|tag| *tag == in_podman)) {
             ctr(engine, node, &["images", "tag", "--force", &in_podman, &reference]).await?;
         }
@@ -97,8 +97,41 @@ async fn copy_into_stores(
     Ok(())
 }
 
+/// Returns the host's `engine`'s description of the image `name`; `None` if it lacks the image.
+pub(super) async fn inspect_on_host(engine: &str, name: &str) -> Option<Value> {
+    let printed = query(engine, &["image", "inspect", name]).await.ok()?;
+    serde_json::from_str::<Vec<Value>>(&printed).ok()?.into_iter().next()
+}
+
+async fn copy_into_minikube(engine: &str, profile: &str, name: &str) -> Result<(), BoxError> {
+    let Some(on_host) = inspect_on_host(engine, name).await else {
+        return Ok(());
+    };
+    let _lock = lock(profile).await?;
+    // The two stores may identify an image by different digests.
+    let in_cluster = minikube_crictl(profile, profile, &["inspecti", "--output=json", name]).await;
+    let in_cluster: Value = serde_json::from_str(&in_cluster.ok().flatten().unwrap_or_default()).unwrap_or_default();
+    let spec = &in_cluster["info"]["imageSpec"];
+    let has_same = |key| spec["config"][key] == on_host["Config"][key];
+    if spec["rootfs"]["diff_ids"] == on_host["RootFS"]["Layers"]
+        && ["Env", "Entrypoint", "Cmd"].into_iter().all(has_same)
+    {
+        return Ok(());
+    }
+    // Given a name, minikube may load an older image from its cache.
+    let dir = tempfile::Builder::new().prefix("trialnet-image-").tempdir()?;
+    let archive = dir.path().join("image.tar").display().to_string();
+    Invocation::new(engine, &["save", "-o", &archive, name], LOAD_TIMEOUT)
+        .output()
+        .await?;
+    Invocation::new("minikube", &["image", "load", &archive, "-p", profile], LOAD_TIMEOUT)
+        .output()
+        .await?;
+    Ok(())
+}
+
 /// Returns the name under which containerd keeps the image `name`: with a registry and a tag.
-fn full_reference(name: &str) -> String {
+pub(super) fn full_reference(name: &str) -> String {
     let registry = match name.split_once('/') {
         None => "docker.io/library/",
         Some(("docker.io", path)) if !path.contains('/') => return full_reference(path),

@@ -74,13 +74,27 @@ fn trialnet_is_truncated_and_runs_from_its_directory() {
         let text = fs::read_to_string(&script).unwrap();
         fs::write(script, text.replace(AGENT_DIR, inside(AGENT_DIR).to_str().unwrap())).unwrap();
     }
+    let ld = inside("/trialnet/bin/ld.so");
+    let launcher = loader::launcher(elf::open(&exe).unwrap().arch, ld.to_str().unwrap());
+    fs::write(inside("/trialnet/bin/launcher"), launcher).unwrap();
+    let mut list_libraries = Command::new(&ld);
+    list_libraries.arg("--library-path").arg(inside("/trialnet/bin/lib"));
+    let libraries = run_unpacked(list_libraries.arg("--list").arg(inside("/trialnet/bin/trialnet")));
+    let libc = inside("/trialnet/bin/lib/libc.so.6").display().to_string();
+    assert!(
+        String::from_utf8_lossy(&libraries.stdout).contains(&libc),
+        "{libraries:?}"
+    );
+    assert!(!String::from_utf8_lossy(&fs::read(&ld).unwrap()).contains("/etc/ld.so.preload"));
+
+    // Like the libraries of another C library, this one needs a symbol that the host lacks.
+    let source = "extern int absent; int *use = &absent;";
+    let library = cc(root.path(), "alloc.so", source, &["-shared", "-fPIC"]);
     let listed = run_unpacked(
         Command::new(inside(AGENT_PATH))
             .args(["--list", "image::tests"])
-            .env("LD_DEBUG", "libs"),
+            .env("LD_PRELOAD", library),
     );
-    let libc = format!("calling init: {}", inside("/trialnet/bin/lib/libc.so.6").display());
-    assert!(String::from_utf8_lossy(&listed.stderr).contains(&libc), "{listed:?}");
     let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
     assert!(
         listed.contains("trialnet_is_truncated_and_runs_from_its_directory"),

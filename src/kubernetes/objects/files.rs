@@ -122,6 +122,7 @@ impl MountedFiles {
                 version: component.version.clone(),
                 agent_command: pod::agent_command(&[]),
                 program: image_of(spec, component, options)?.program.clone().map(PathBuf::from),
+                search: image_of(spec, component, options)?.search.clone(),
                 args: component.args.clone(),
                 env: pod::environment(&home(spec), &component.env),
                 unset_env: unset_env.to_vec(),

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::binary::{AGENT_PATH, find_program};
-use trialnet_model::definition::spec::{Component, NodeSpec, Program};
+use trialnet_agent::process::launch::ProgramSearch;
+use trialnet_model::definition::spec::{Component, NodeSpec, Program, repository_name};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, NodeName, PullPolicy};
 use trialnet_tasks as tasks;
@@ -29,6 +30,8 @@ pub struct Images {
     pull: PullPolicy,
     /// The `images` setting: the images that replace binaries, by the binary's file name.
     replacements: BTreeMap<String, String>,
+    /// The programs that the `images` setting names, by the same key.
+    replacement_programs: BTreeMap<String, String>,
     /// The images built so far, by the host path of their binary and its `LD_LIBRARY_PATH`. Trialnet's own image has
     /// the [`agent_key`].
     built: BTreeMap<(PathBuf, String), BuiltImage>,
@@ -63,6 +66,7 @@ impl Images {
         let agent = Image {
             name,
             program: None,
+            search: None,
             pull: agent_pull,
             has_agent: true,
         };
@@ -72,6 +76,7 @@ impl Images {
             agent_lacks_chains,
             pull,
             replacements: settings.images.clone(),
+            replacement_programs: settings.image_programs.clone(),
             built,
         })
     }
@@ -98,7 +103,11 @@ impl Images {
                 .collect::<Result<_, _>>()?;
             Ok::<_, InfraError>((images, chosen))
         });
-        building.await.context(InfraCode::Internal, "cannot build the images")?
+        let (images, mut chosen) = building
+            .await
+            .context(InfraCode::Internal, "cannot build the images")??;
+        Box::pin(add_entry_points(cluster, &mut chosen)).await;
+        Ok((images, chosen))
     }
 
     /// Loads the built images into the cluster, and those of the `chosen` ones that the host's container engine has.
@@ -146,11 +155,20 @@ impl Images {
         Ok(images)
     }
 
-    /// Returns an image that the scenario names, in which `program` is the chain's binary.
-    fn named(&self, name: &str, program: &str) -> Image {
+    /// Returns an image that the scenario names. The chain's binary in it is `program`, unless there are `guesses`.
+    fn named(&self, name: &str, program: &str, guesses: Option<&[String]>) -> Image {
+        // An image is often named after its program, or after the chain whose daemon that is.
+        let namesakes = ["", "d"].map(|suffix| format!("{}{suffix}", repository_name(name)));
+        let names = guesses.unwrap_or_default();
+        // The user's own objects run the program without a search.
+        let likeliest = names.iter().find(|name| namesakes.contains(name)).or(names.first());
         Image {
             name: name.to_owned(),
-            program: Some(program.to_owned()),
+            program: Some(likeliest.map_or(program, String::as_str).to_owned()),
+            search: guesses.map(|names| ProgramSearch {
+                names: names.to_vec(),
+                commands: namesakes.map(|name| vec![name]).into(),
+            }),
             pull: self.pull,
             has_agent: false,
         }
@@ -170,6 +188,7 @@ impl Images {
         Ok(Image {
             name: built.tag.clone(),
             program: Some(built.program.clone()),
+            search: None,
             pull: PullPolicy::Never,
             has_agent: self.built.contains_key(&agent_key()),
         })
@@ -190,6 +209,7 @@ impl Images {
             download,
             image,
             program,
+            guesses,
             hint,
             table,
             ..
@@ -197,12 +217,13 @@ impl Images {
         else {
             return Ok(None);
         };
-        if let Some(name) = component
-            .program
-            .file_name()
-            .and_then(|name| self.replacements.get(name))
+        if let Some(binary) = component.program.file_name()
+            && let Some(name) = self.replacements.get(binary)
         {
-            return Ok(Some(self.named(name, program)));
+            return Ok(Some(match self.replacement_programs.get(binary) {
+                Some(program) => self.named(name, program, None),
+                None => self.named(name, program, guesses.as_deref()),
+            }));
         }
         let Platform { can_load, arch, .. } = &self.platform;
         let on_host = match binary.as_deref().filter(|_| *can_load) {
@@ -216,9 +237,10 @@ impl Images {
             return self.build_from(path, library_path).map(Some);
         }
         if let Some(name) = image {
-            return Ok(Some(self.named(name, program)));
+            return Ok(Some(self.named(name, program, guesses.as_deref())));
         }
         let binary = binary.as_deref().unwrap_or(program);
+        let program = guesses.iter().flatten().next().unwrap_or(program);
         let (code, message, help) = match on_host {
             Ok(path) => (
                 InfraCode::ImageBinary,
@@ -247,6 +269,19 @@ impl Images {
     }
 }
 
+/// Adds its entry point to each image whose program the pods search for, as far as it can be read.
+async fn add_entry_points(cluster: &Cluster, chosen: &mut [ComponentImages]) {
+    let mut known = BTreeMap::new();
+    for image in chosen.iter_mut().flat_map(BTreeMap::values_mut) {
+        let Some(search) = &mut image.search else { continue };
+        if !known.contains_key(&image.name) {
+            let command = image::read_entry_point(cluster, &image.name, image.pull).await;
+            known.insert(image.name.clone(), command);
+        }
+        search.commands.splice(..0, known[&image.name].clone());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use trialnet_model::Provider;
@@ -260,6 +295,7 @@ mod tests {
             download: None,
             image: image.map(str::to_owned),
             program: "chaind".into(),
+            guesses: None,
             hint: "make it".into(),
             table: "`[versions.\"1\"]`".into(),
             unset_env: vec!["CHAIN_".into()],
@@ -403,6 +439,7 @@ mod tests {
             download: None,
             image: Some("chain/chaind:1".into()),
             program: "true".into(),
+            guesses: None,
             hint: String::new(),
             table: "`[versions.\"1\"]`".into(),
             unset_env: vec!["CHAIN_".into()],

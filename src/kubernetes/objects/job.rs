@@ -81,6 +81,7 @@ pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, I
     };
     let spec = JobSpec {
         task,
+        search: image.search.clone(),
         port: PORT,
         token_digest: options.token_digest.clone(),
     };
@@ -156,6 +157,7 @@ mod tests {
                 download: None,
                 image: None,
                 program: "chaind".into(),
+                guesses: None,
                 hint: String::new(),
                 table: "`[versions.\"1\"]`".into(),
                 unset_env: vec!["CHAIN_".into()],
@@ -172,6 +174,7 @@ mod tests {
         let image = Image {
             name: "trialnet.local/chaind:0".into(),
             program: Some("/bin/chaind".into()),
+            search: None,
             pull: PullPolicy::Never,
             has_agent: false,
         };
@@ -193,6 +196,7 @@ mod tests {
             task,
             port,
             token_digest,
+            ..
         } = serde_json::from_slice(&json).unwrap();
         assert_eq!(port, PORT);
         assert_eq!(token_digest, options.token_digest);

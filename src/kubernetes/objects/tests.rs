@@ -51,6 +51,7 @@ fn two_component_node(name: &str) -> NodeSpec {
             binary: Some("chaind".into()),
             download: None,
             program: "chaind".into(),
+            guesses: None,
             image: Some("chain/chaind:1".into()),
             hint: String::new(),
             table: "`[versions.\"1\"]`".into(),
@@ -125,6 +126,7 @@ fn link(from: &str, to: &str) -> LinkId {
 
 pub(crate) fn options(specs: &[NodeSpec]) -> Options {
     let image = |name: &str, program: Option<&str>| Image {
+        search: None,
         name: name.into(),
         program: program.map(str::to_owned),
         pull: PullPolicy::Never,

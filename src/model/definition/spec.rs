@@ -68,12 +68,16 @@ pub enum Program {
         image: Option<String>,
         /// The binary's name or path in `image`.
         program: String,
+        /// The names that the binary may have in an image, if the scenario does not set `program` for it. The image's
+        /// entry point is tried after them.
+        guesses: Option<Vec<String>>,
         /// An installation hint, shown if the binary is missing.
         hint: String,
         /// The name of the scenario table that sets `binary`, `image` and `program`, for error messages.
         table: String,
         /// Prefixes of environment variables that would override the binary's flags and configuration files. If the
-        /// image sets such variables, they are removed before the process starts.
+        /// image sets such variables, they are removed before the process starts. Each is a template, in which
+        /// `program` is the file name of the binary in the image.
         unset_env: Vec<String>,
     },
 }
@@ -113,6 +117,13 @@ impl Program {
         names.dedup();
         names
     }
+}
+
+/// Returns the last part of an image's repository: `noded` for `example.com/team/noded:1`.
+#[must_use]
+pub fn repository_name(image: &str) -> &str {
+    let last = image.rsplit('/').next().unwrap_or_default();
+    last.split([':', '@']).next().unwrap_or_default()
 }
 
 /// A file that a component needs.
@@ -361,6 +372,7 @@ mod tests {
             download: None,
             image: None,
             program: "simd".into(),
+            guesses: None,
             hint: String::new(),
             table: String::new(),
             unset_env: Vec::new(),

@@ -461,7 +461,10 @@ pub struct Version {
     /// The container image. On the Kubernetes backend, an image that the scenario sets replaces `binary`, which is then
     /// `None`.
     pub image: Option<String>,
-    /// The binary's name or path in `image`; `None` if it is the same as in the chain's default image.
+    /// The file name of the `binary` that `image` replaces on this backend.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_binary: Option<String>,
+    /// The binary's name or path in `image`; `None` to search the image for it.
     #[serde(default)]
     pub program: Option<String>,
     /// The user ID that runs the binary in `image`; `None` for 1000.
@@ -498,7 +501,9 @@ impl Version {
             binary: self.binary.clone(),
             download: self.download.clone(),
             image: self.image.clone(),
+            replaced_binary: self.replaced_binary.clone(),
             program: self.program.clone(),
+            inherits_program: false,
             user: self.user,
         }
     }

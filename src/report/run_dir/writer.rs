@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use fs_err as fs;
 use sha2::{Digest, Sha256};
 use trialnet_model::record::{Event, json_line};
+use trialnet_model::verdict::Report;
 use trialnet_model::{Plan, ScenarioPlan};
 
 use super::record_writer::{RecordWriter, reserve_space};
@@ -95,15 +96,30 @@ impl RunDir {
                 self.log_times = None;
                 self.reserved_space = None;
                 self.records.write_backlog()?;
-                write_json(&self.path.join(VERDICT), report)?;
-                let plan = StoredRun::open(&self.path)?.plan;
-                let xml = junit::xml(junit::suites(&plan, report), wall_time(report)).map_err(Error::other)?;
-                write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
-                // The HTML report is built from the records and logs, which are complete by now.
-                write_atomically(&self.path.join(page::FILE), page::page(&self.path)?.as_bytes())?;
+                self.write_reports(report)?;
             }
         }
         Ok(())
+    }
+
+    /// Writes the verdict and the reports that the run has if it is killed now. The end of the run replaces them.
+    ///
+    /// # Errors
+    /// On an I/O error.
+    pub fn write_early_reports(&self) -> Result<(), RunDirError> {
+        self.write_reports(&StoredRun::open(&self.path)?.judge()?)
+    }
+
+    fn write_reports(&self, report: &Report) -> Result<(), RunDirError> {
+        write_json(&self.path.join(VERDICT), report)?;
+        let plan = StoredRun::open(&self.path)?.plan;
+        let xml = junit::xml(junit::suites(&plan, report), wall_time(report)).map_err(Error::other)?;
+        write_atomically(&self.path.join(JUNIT), xml.as_bytes())?;
+        // The HTML report is built from the verdict, the records and the logs.
+        Ok(write_atomically(
+            &self.path.join(page::FILE),
+            page::page(&self.path)?.as_bytes(),
+        )?)
     }
 }
 

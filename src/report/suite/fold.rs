@@ -219,8 +219,10 @@ impl Journal {
         let dir = self.attempt_dir(attempt.dir)?;
         let (plan, report) = match self.results.get(attempt.dir) {
             Some(result) => result.clone(),
-            // This process knows all of its results.
-            None if attempt.exit_code.is_none() && self.is_being_written() => return Ok(None),
+            // An attempt of this process has a verdict before its end only if it is interrupted.
+            None if attempt.exit_code.is_none() && self.is_being_written() && !dir.join(VERDICT).exists() => {
+                return Ok(None);
+            }
             None if attempt.exit_code.is_none() => match read_killed_run(&dir) {
                 Some(result) => result,
                 None => return Ok(None),

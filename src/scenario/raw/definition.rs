@@ -135,8 +135,8 @@ tables! {
         sha256: String,
         /// Container image, for backends that run containers.
         image: String,
-        /// Name or path of the binary inside the image. The image's entry point is not used. Required with `image`,
-        /// except in a version, which defaults to the chain's usual program.
+        /// Name or path of the binary inside the image. Default: the name of `binary` without its version, the chain's
+        /// usual program, or the program that the image's entry point starts. The entry point itself is not run.
         program: String,
         /// Numeric ID of the user that runs the binary in the container. Default: 1000.
         user: u64,

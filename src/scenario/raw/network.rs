@@ -32,6 +32,8 @@ tables! {
         binary: String,
         /// The nodes' container image. Short for the `image` of `version` in `[versions]`.
         image: String,
+        /// Name or path of the binary inside the image. Short for the `program` of `version` in `[versions]`.
+        program: String,
         /// Target interval between blocks, from 50ms to 60s.
         block_time: Ms,
         /// Latency in each direction of all links, from 1ms to 60s, for the whole run. With `regions`, a table such as

@@ -1,4 +1,5 @@
-//! Rewrites a network's `binary` and `image` as an entry of `[versions]`, so that later stages see only the long form.
+//! Rewrites a network's `binary`, `image` and `program` as an entry of `[versions]`, so that later stages see only the
+//! long form.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -6,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 use super::matrix::insert_dotted;
 
 /// The keys of a network that are short for those of its version.
-const PROGRAM_KEYS: [&str; 2] = ["binary", "image"];
+const PROGRAM_KEYS: [&str; 3] = ["binary", "image", "program"];
 /// The version of a network that names a program and no version.
 const OWN_VERSION: &str = "custom";
 

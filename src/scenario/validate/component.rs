@@ -229,6 +229,7 @@ pub(super) fn validate_executable(keys: &raw::Executable, out: &mut Reporter<'_>
     let has_image = (keys.image.as_ref()).is_some_and(|image| !out.source.file_at(&image.at).is_builtin);
     let uses_image = has_image && out.options.backend.properties().runs_images;
     let download = validate_download(keys, out).filter(|_| !uses_image);
+    let replaced = keys.binary.as_ref().filter(|_| uses_image);
     let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
         // A name without a slash is looked up on PATH.
         let path = (binary.contains('/') && download.is_none()).then(|| resolve_path(binary, out));
@@ -240,7 +241,9 @@ pub(super) fn validate_executable(keys: &raw::Executable, out: &mut Reporter<'_>
         binary: binary.or_else(|| Some(download.as_ref()?.program_name().to_owned())),
         download: download.map(Box::new),
         image: keys.image.value(),
+        replaced_binary: replaced.and_then(|binary| binary.rsplit('/').next()).map(str::to_owned),
         program: keys.program.value(),
+        inherits_program: false,
         user: user.and_then(|user| u32::try_from(user).ok()),
     }
 }
@@ -330,19 +333,15 @@ pub(super) fn require_executable(
     out: &mut Reporter<'_>,
 ) {
     let backend = out.options.backend.properties();
-    let (message, help) = match (&executable.binary, &executable.image, &executable.program) {
-        (None, Some(_), _) if !backend.runs_images => (
+    let (message, help) = match (&executable.binary, &executable.image) {
+        (None, Some(_)) if !backend.runs_images => (
             format!(
                 "{subject} has only an image, which the {} backend cannot run",
                 backend.title
             ),
             IMAGE_ONLY_HELP,
         ),
-        (None, Some(_), None) => (
-            format!("the `image` of {subject} requires `program`"),
-            "add `program = \"…\"` with the binary's name or path in the image; trialnet starts it directly",
-        ),
-        (None, None, _) => (
+        (None, None) => (
             format!("{subject} has no binary or image"),
             "add `binary = \"…\"` with a name on PATH or a path",
         ),

@@ -211,7 +211,12 @@ fn apply_network_keys(
 
 /// Reports a network without nodes, and a short form that has not been expanded because its long form is set too.
 fn check_node_keys(network: &At<raw::Network>, out: &mut Reporter<'_>) {
-    for (key, value) in [("binary", &network.binary), ("image", &network.image)] {
+    let short_forms = [
+        ("binary", &network.binary),
+        ("image", &network.image),
+        ("program", &network.program),
+    ];
+    for (key, value) in short_forms {
         if let Some(at) = value.key_span() {
             let message = format!("the network's version already has its `{key}` in `[versions]`");
             out.report(

@@ -18,6 +18,14 @@ const REPLACED_KEYS: [&str; 6] = ["steps", "chaos", "outcome", "prepare", "seed"
 /// The file name of a candidate in diagnostics.
 const CANDIDATE_NAME: &str = "a candidate";
 
+/// A mechanism for faults that the host or the cluster lacks.
+pub struct MissingMechanism {
+    /// Returns whether a plan needs the mechanism.
+    pub is_needed_by: fn(&Plan) -> bool,
+    /// Why it is missing, and how to get it.
+    pub reason: String,
+}
+
 /// The scenario to which candidates apply.
 pub struct Base {
     /// The scenario without [`REPLACED_KEYS`].
@@ -27,11 +35,11 @@ pub struct Base {
     pub(super) space: SearchSpace,
     /// The options with which candidates are validated. They have their own seeds.
     options: Options,
-    has_fuse: bool,
+    missing: Vec<MissingMechanism>,
 }
 
 impl Base {
-    pub(super) fn new(scenario: &LoadedScenario, has_fuse: bool) -> Result<Self, String> {
+    pub(super) fn new(scenario: &LoadedScenario, missing: Vec<MissingMechanism>) -> Result<Self, String> {
         let plan = scenario.plan.first().clone();
         if scenario.plan.is_combined() {
             return Err("it has `[networks]`, and a candidate has one network".to_owned());
@@ -60,7 +68,7 @@ impl Base {
             document,
             plan,
             options,
-            has_fuse,
+            missing,
         })
     }
 
@@ -145,10 +153,10 @@ impl Base {
             Ok(scenario) => scenario.into_first(),
             Err(diagnostics) => return Err(first_error(&diagnostics)),
         };
-        if !self.has_fuse && !plan.fuse_nodes().is_empty() {
-            return Err("it needs access to /dev/fuse".to_owned());
+        match self.missing.iter().find(|missing| (missing.is_needed_by)(&plan)) {
+            Some(missing) => Err(missing.reason.clone()),
+            None => Ok(plan),
         }
-        Ok(plan)
     }
 
     fn to_document(&self, candidate: &Candidate) -> Result<Document, String> {

@@ -29,6 +29,7 @@ fn render_network(plan: &Plan) {
     let image = Image {
         name: "image".to_owned(),
         program: Some("node".to_owned()),
+        search: None,
         pull: PullPolicy::Never,
         has_agent: true,
     };

@@ -1,5 +1,7 @@
 //! `trialnet explore --pods`.
 
+mod missing_mechanisms;
+
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 

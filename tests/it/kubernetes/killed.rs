@@ -1,6 +1,8 @@
 //! No signal leaves anything in the cluster: SIGKILL of trialnet or its reaper at random times, SIGINT, SIGTERM and
 //! SIGHUP.
 
+mod cancelled_job;
+
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 

@@ -110,8 +110,8 @@ async fn a_missing_binary_is_reported_with_the_entry_point() {
     let image = Image {
         binary: ("true", "bin/mychaind"),
         private: &[],
-        config: json!({ "Entrypoint": ["mychaind"] }),
+        config: json!({ "Entrypoint": ["start.sh"] }),
     };
     let records = upstream_images::run("chain = \"cosmos-sdk\"", &image.load(), "", Verdict::Infrastructure).await;
-    assert!(records.contains("is `mychaind`"), "{records}");
+    assert!(records.contains("is `start.sh`"), "{records}");
 }

@@ -1,5 +1,7 @@
 //! Nodes and jobs in images as upstream projects build them. Each test builds a look-alike from a binary on `PATH`.
 
+mod published_images;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -63,10 +65,18 @@ impl Image<'_> {
 /// Returns the shared libraries of a binary, by their paths in an image. A static binary has none.
 fn read_libraries(binary: &Path) -> Vec<(String, Vec<u8>)> {
     let listed = String::from_utf8(Command::new("ldd").arg(binary).output().unwrap().stdout).unwrap();
-    let paths = listed.split_whitespace().filter(|word| word.starts_with('/'));
-    paths
-        .map(|path| (path[1..].to_owned(), fs::read(path).unwrap()))
-        .collect()
+    let words = listed.split_whitespace();
+    let paths: Vec<_> = words.filter(|word| word.starts_with('/')).map(Path::new).collect();
+    let libc = paths.iter().find(|path| path.ends_with("libc.so.6"));
+    let mut libraries = Vec::new();
+    for path in &paths {
+        // Without the host's cache, the loader finds a library only beside libc.
+        let is_loader = !listed.contains(&format!("=> {}", path.display()));
+        let beside_libc = libc.map(|libc| libc.with_file_name(path.file_name().unwrap()));
+        let in_image = beside_libc.filter(|_| !is_loader).unwrap_or_else(|| path.into());
+        libraries.push((in_image.to_str().unwrap()[1..].to_owned(), fs::read(path).unwrap()));
+    }
+    libraries
 }
 
 /// Returns a tar archive of executable files. An entry without content becomes a private directory.
@@ -154,7 +164,7 @@ async fn a_cosmos_sdk_chain_runs_in_a_scratch_image() {
 /// Cosmos SDK detects the missing binary in its genesis job, CometBFT in the node's own pod.
 #[tokio::test]
 #[ignore = "needs a cluster and chain binaries"]
-async fn a_renamed_binary_is_reported_with_the_entry_point_and_keys_to_set() {
+async fn an_inaccessible_binary_is_reported_with_the_entry_point_and_keys_to_set() {
     let image = Image {
         binary: ("cometbft-0.38.17", "app/mychaind"),
         private: &["app"],
@@ -172,6 +182,5 @@ async fn a_renamed_binary_is_reported_with_the_entry_point_and_keys_to_set() {
             assert!(records.contains(part), "{part} in\n{records}");
         }
     }
-    let version = "program = \"./mychaind\"\nuser = 100";
-    run("chain = \"cometbft\"", &image, version, Verdict::Passed).await;
+    run("chain = \"cometbft\"", &image, "user = 100", Verdict::Passed).await;
 }

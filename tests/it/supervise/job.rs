@@ -31,6 +31,7 @@ mod gate {
         let dir = tempfile::tempdir().unwrap();
         let script = "until [ -e proceed ]; do sleep 0.01; done; printf secret | tee -a key";
         let spec = JobSpec {
+            search: None,
             task: Task {
                 commands: vec![["sh", "-c", script].map(str::to_owned).into()],
                 binary: "sh".into(),

@@ -43,15 +43,34 @@ pub enum DiskRequest {
 /// Runs a disk server until its standard input closes.
 pub fn run(DiskArgs { directory }: &DiskArgs) -> ExitCode {
     // Before any thread is started, because only a single-threaded process can create a user namespace.
-    let disk = mount(directory).context(
-        InfraCode::Unsupported,
-        "cannot mount the FUSE file system for disk faults",
-    );
-    let help = "these faults need access to /dev/fuse, and either root or unprivileged user namespaces";
-    serve(disk.map_err(|error| error.with_help(help))).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    serve(mount(directory)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-fn mount(directory: &Path) -> io::Result<Arc<Disk>> {
+fn mount(directory: &Path) -> Result<Arc<Disk>, InfraError> {
+    let failure = "cannot mount the FUSE file system for disk faults";
+    let explain = |result: io::Result<_>, help: &str| {
+        let result = result.context(InfraCode::Unsupported, failure);
+        result.map_err(|error| error.with_help(help))
+    };
+    let namespace_help = if getuid().is_root() {
+        "in a container, add the capability SYS_ADMIN and allow `mount`"
+    } else {
+        "without root, these faults need user namespaces; on Ubuntu, run `sudo sysctl \
+         kernel.apparmor_restrict_unprivileged_userns=0`, and elsewhere check `user.max_user_namespaces` and any \
+         seccomp profile"
+    };
+    explain(enter_private_namespace(), namespace_help)?;
+    // The device must be opened in the user namespace of the mount.
+    let device = open_device().context(InfraCode::Unsupported, failure);
+    let help = "run `sudo modprobe fuse` and let this user write to /dev/fuse; give a container `--device /dev/fuse`";
+    let device = device.map_err(|error| error.with_help(help))?;
+    let disk = Arc::default();
+    let mounted = Mount::new(device, directory).and_then(|mount| mount.serve(Arc::clone(&disk), None));
+    explain(mounted, namespace_help)?;
+    Ok(disk)
+}
+
+fn enter_private_namespace() -> io::Result<()> {
     let (user, group) = (getuid(), getgid());
     if !user.is_root() {
         unshare(CloneFlags::CLONE_NEWUSER)?;
@@ -61,16 +80,8 @@ fn mount(directory: &Path) -> io::Result<Arc<Disk>> {
     }
     unshare(CloneFlags::CLONE_NEWNS)?;
     // Otherwise the mount would propagate to the host's namespace, and could outlive the run.
-    nix::mount::mount(
-        None::<&str>,
-        "/",
-        None::<&str>,
-        MsFlags::MS_REC | MsFlags::MS_SLAVE,
-        None::<&str>,
-    )?;
-    let disk = Arc::default();
-    Mount::new(open_device()?, directory)?.serve(Arc::clone(&disk), None)?;
-    Ok(disk)
+    let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
+    Ok(nix::mount::mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)?)
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -104,8 +104,10 @@ impl Container {
 
     /// Runs a command in the background, and sends its output to `responder`. `aliases` stand for the component's
     /// binary.
-    pub(super) fn exec(&mut self, exec: &Exec, aliases: Vec<String>, responder: Responder) {
+    pub(super) fn exec(&mut self, exec: &Exec, mut aliases: Vec<String>, responder: Responder) {
         let spec = &self.spec;
+        let found = spec.program.as_ref().and_then(|program| program.file_name());
+        aliases.extend(found.map(|name| name.display().to_string()));
         let binary = spec
             .program
             .clone()
@@ -183,6 +185,7 @@ impl Platform for Container {
         let spawn = || -> io::Result<u32> {
             let (mut writer, output) = Output::open(&self.log, marker)?;
             let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
+            launch::inherit_hidden(&mut command);
             launch::unset_inherited(&mut command, &self.spec.unset_env);
             let secrets = set_env(command.current_dir(&node.home), &component.env)?;
             // The cluster's own copy of the log must not have them either.

@@ -53,8 +53,10 @@ impl QueuedRun {
     }
 
     /// Records the start of an attempt in the run directory with the name `dir`.
-    pub(super) async fn record_start(&mut self, journal: &SharedJournal, dir: &str) {
-        let checksums = checksums::read(&self.loaded).await;
+    pub(super) async fn record_start(&mut self, journal: &SharedJournal, dir: &str, options: &RunOptions) {
+        // The reports of an interrupted run must not wait for large files.
+        let reading = options.cancel.stop.run_until_cancelled(checksums::read(&self.loaded));
+        let checksums = Box::pin(reading).await.unwrap_or_default();
         let number = self.number_in(journal);
         let mut journal = lock(journal);
         for failed in &self.failed_checksums {

@@ -185,7 +185,7 @@ impl Queue<'_> {
         let ui = self.ui.clone();
         let journal = Arc::clone(self.journal);
         self.running.spawn(async move {
-            queued.record_start(&journal, &dir_name).await;
+            queued.record_start(&journal, &dir_name, &options).await;
             let attempt = Box::pin(run_once(queued.clone(), options, args, Some(&slot), &journal, ui));
             let result = match AssertUnwindSafe(attempt).catch_unwind().await {
                 Ok(result) => result,

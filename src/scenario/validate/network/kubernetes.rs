@@ -58,13 +58,19 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
         quota: validate_quota(table.quota.as_ref(), out),
         namespace: table.namespace.value(),
         cluster_file: raw.cluster.as_ref().and_then(|cluster| cluster.file.value()),
-        images: Named::to_map(table.images.as_ref()),
         isolation: table.isolation.value().unwrap_or_default(),
         allow_egress: validate_allow_egress(table, out),
         node_ports: table.node_ports.value().unwrap_or_default(),
         omits_disruption_budget: table.disruption_budget.value() == Some(false),
         ..Kubernetes::default()
     };
+    for (binary, replacement) in table.images.iter().flat_map(|images| &images.value.0) {
+        let raw::ReplacementTable { image, program, .. } = &replacement.value.0;
+        out.require_non_empty(&[image, program]);
+        let entry = |value: &At<String>| (binary.value.clone(), value.value.clone());
+        kubernetes.images.extend(image.as_ref().map(entry));
+        kubernetes.image_programs.extend(program.as_ref().map(entry));
+    }
     if let Some(method) = &table.link_faults {
         kubernetes.link_faults = validate_link_faults(method, raw.network.as_deref(), out).unwrap_or_default();
     }

@@ -46,7 +46,10 @@ pub(super) fn validate_versions(
         let has_image = own.image.is_some();
         let components = version.components.iter().flat_map(|components| &components.value.0);
         let components = components.map(|(name, keys)| (name.value.clone(), validate_executable(keys, out)));
+        let known_binary = known.binary.as_deref().and_then(|binary| binary.rsplit('/').next());
+        let replaced_binary = own.replaced_binary.or(known_binary.map(str::to_owned));
         let version = Version {
+            replaced_binary: replaced_binary.filter(|_| images && has_image),
             components: known.components.into_iter().chain(components).collect(),
             binary: text("binary", own.binary, known.binary).filter(|_| !(images && has_image)),
             download: (if has_binary { own.download } else { known.download }).filter(|_| !(images && has_image)),
