@@ -10,7 +10,7 @@ use trialnet_observer::pod::FindClient;
 
 use crate::binary::AGENT_PATH;
 use crate::data::large_files;
-use crate::net::{file_server, gateway, monitor, policy_probe, relay};
+use crate::net::{client, file_server, gateway, monitor, policy_probe, relay};
 use crate::process::{shim, stress};
 use crate::{node_agent, run_until_terminated, runner, supervise};
 
@@ -42,6 +42,8 @@ pub enum Command {
     Relay(relay::RelayArgs),
     /// Forward a service's connections to the nodes of a network.
     Gateway(gateway::GatewayArgs),
+    /// Connect to the Services of a namespace for trialnet.
+    ServeClient,
     /// Serve one file over HTTP.
     ServeFile(file_server::FileServerArgs),
     /// Test the connections to a network's other clusters.
@@ -71,6 +73,7 @@ impl Command {
             Self::NodeAgent(args) => node_agent::run(&args, node_agent::protocol::PORT),
             Self::Relay(args) => run_until_terminated(relay::serve(&args)),
             Self::Gateway(args) => run_until_terminated(gateway::serve(&args)),
+            Self::ServeClient => run_until_terminated(client::serve()),
             Self::ServeFile(args) => run_until_terminated(file_server::serve(&args)),
             Self::MonitorClusters(args) => run_until_terminated(monitor::serve(&args)),
             Self::ProbePolicy(args) => run_until_terminated(policy_probe::run(&args)),

@@ -1,5 +1,6 @@
 //! Forwards connections between nodes, injects link faults, and probes links and sockets.
 
+pub mod client;
 pub mod file_server;
 pub mod gateway;
 pub mod link_probe;

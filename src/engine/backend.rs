@@ -8,6 +8,7 @@
 //! [`Volumes::digests`] do, through the operating system or the cluster rather than the code that injected the fault.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,13 +22,15 @@ use trialnet_model::fault::dns::{DnsFault, DnsResult};
 use trialnet_model::fault::link::{
     LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, PacketShape, ProbeBurst,
 };
+use trialnet_model::fault::port::{PortSample, PortShapes};
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::kubernetes::objects::{Change, ComponentImage};
+use trialnet_model::plan::clients::KubeService;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, StopLimits, Stress};
-use trialnet_rpc::endpoint::{Dialer, Endpoint};
+use trialnet_rpc::endpoint::{Dialer, Endpoint, NodeAccess};
 
 /// Creates and removes nodes. The engine calls the methods in the order in which they are listed. Only `reserve`,
 /// `run_job`, `apply` and `destroy` are required.
@@ -156,6 +159,8 @@ pub struct NodeOps {
     pub nodes: Arc<dyn Nodes>,
     /// Cuts and degrades links.
     pub links: Arc<dyn Links>,
+    /// Reaches the nodes as their clients do, and injects faults into ports.
+    pub clients: Option<Arc<dyn Clients>>,
     /// Reads and changes the nodes' files.
     pub volumes: Option<Arc<dyn Volumes>>,
     /// Makes volumes read-only.
@@ -182,6 +187,7 @@ impl NodeOps {
         Self {
             nodes: backend.clone(),
             links: backend,
+            clients: None,
             volumes: None,
             mounts: None,
             stressors: None,
@@ -192,6 +198,13 @@ impl NodeOps {
             cluster: None,
             objects: None,
         }
+    }
+
+    /// Returns the backend's [`Clients`] implementation, or an `infra/unsupported` error if it has none.
+    pub fn clients(&self) -> Result<&dyn Clients, InfraError> {
+        self.clients
+            .as_deref()
+            .ok_or_else(|| unsupported("act as a client of its nodes"))
     }
 
     /// Returns the backend's [`Volumes`] implementation, or an `infra/unsupported` error if it has none.
@@ -385,6 +398,40 @@ pub struct LinkState {
     pub shapes: Vec<LinkShape>,
     /// The packet loss and rate limit for each sender and receiver, regardless of which node opened the connection.
     pub packets: Vec<PacketShape>,
+}
+
+/// Reaches the nodes as their clients do, and injects faults into the ports of the [`Plan::port_fault_nodes`]. Such a
+/// fault affects neither the links nor [`Nodes::endpoint`].
+pub trait Clients: Send + Sync {
+    /// Returns the address at which clients on the host reach a named port of one of those nodes.
+    fn host_address(&self, node: &str, port: &str) -> Result<SocketAddr, InfraError>;
+
+    /// Sets the faults of all ports, replacing earlier ones. Idempotent.
+    fn set_port_faults<'a>(&'a self, shapes: &'a PortShapes) -> BoxFuture<'a, Result<(), InfraError>>;
+
+    /// Connects to a port once from each place in which clients run, and waits up to `timeout` for a response.
+    fn probe_port<'a>(
+        &'a self,
+        node: &'a str,
+        port: &'a str,
+        timeout: Ms,
+    ) -> BoxFuture<'a, Result<Vec<PortSample>, InfraError>>;
+
+    /// Starts the pod of [`Plan::needs_client_pod`] unless it runs, and waits up to `timeouts.start` until it works.
+    fn start_client_pod<'a>(&'a self, _plan: &'a Plan) -> BoxFuture<'a, Result<(), InfraError>> {
+        Box::pin(async move { Err(unsupported("run a client pod")) })
+    }
+
+    /// Returns the endpoints that lead from the client pod through a Kubernetes Service to the nodes' named ports.
+    ///
+    /// # Errors
+    /// If the Service does not exist, or may lead to pods that are not the run's.
+    fn connect_to_service<'a>(
+        &'a self,
+        _service: &'a KubeService,
+    ) -> BoxFuture<'a, Result<Arc<dyn NodeAccess>, InfraError>> {
+        Box::pin(async move { Err(unsupported("send requests through a Kubernetes Service")) })
+    }
 }
 
 /// Reads and changes the files of a node. Paths are relative to the node's first volume. Files can be changed only

@@ -32,6 +32,7 @@ use trialnet_tasks as tasks;
 
 use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
 use crate::blocks::{check_first_block_time, mine_first_block, no_blocks, start_block_requests, warm_up};
+use crate::clients::{self, HostClients};
 use crate::closing::{ClosingAudit, diagnose, shut_down};
 use crate::control::Request;
 use crate::conversion::Converter;
@@ -432,7 +433,7 @@ impl RunDriver {
             begun = self.clock.now();
         }
         let network = self.connect(ops, prepared, dialer)?;
-        *lock(&self.forwarding) = listeners.forward(&network.ops.nodes);
+        *lock(&self.forwarding) = listeners.forward(&HostClients::new(&self.plan, &network.ops));
         usage::start_measuring(&network);
         environment.publish(&network);
         self.control.set_inspector(Some(Inspector {
@@ -489,6 +490,7 @@ impl RunDriver {
             warm_up(network).await;
         }
         Box::pin(network.faults.check_peer_ports()).await?;
+        Box::pin(clients::prepare(&self.plan, &network.ops)).await?;
         Box::pin(network.faults.calibrate_clocks(&self.plan)).await?;
         Box::pin(network.faults.sync_initial_writes()).await
     }

@@ -13,6 +13,7 @@ pub mod backend;
 mod before_stop;
 mod binaries;
 mod blocks;
+mod clients;
 mod closing;
 mod control;
 mod conversion;

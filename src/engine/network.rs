@@ -21,6 +21,7 @@ use trialnet_template::Variables;
 
 use crate::access;
 use crate::backend::NodeOps;
+use crate::clients::HostClients;
 use crate::dispatcher::EngineHandle;
 use crate::faults::FaultController;
 use crate::logs::{Logs, record_assertions};
@@ -43,6 +44,8 @@ pub(crate) struct Network {
     /// The RPC endpoint of each node, for the observer to poll.
     pub(crate) targets: Vec<Target>,
     pub(crate) rpc: BTreeMap<NodeName, Rpc>,
+    /// The state that all RPC clients of the network share.
+    pub(crate) http: Client,
     pub(crate) faults: Arc<FaultController>,
     pub(crate) logs: Arc<Logs>,
     pub(crate) txs: Arc<TxTracker>,
@@ -120,6 +123,7 @@ impl Network {
             prepared: Arc::new(prepared),
             targets,
             rpc,
+            http,
             logs: Arc::new(logs),
             txs: Arc::default(),
             results: Arc::default(),
@@ -171,13 +175,14 @@ impl Network {
         (self.prepared.inputs.as_ref()).map_or_else(|| self.host_addresses(), RenderInputs::addresses)
     }
 
-    /// Returns the addresses at which the host reaches the nodes, which may be port-forwards.
+    /// Returns the addresses at which clients on the host reach the nodes, which may be port-forwards or proxies.
     pub(crate) fn host_addresses(&self) -> Addresses {
         let reserved = self.prepared.inputs.as_ref().map(RenderInputs::addresses);
         let mut addresses = reserved.unwrap_or_else(|| placeholder_addresses(self.chain, &self.plan));
+        let clients = HostClients::new(&self.plan, &self.ops);
         for (name, node) in &mut addresses.nodes {
             node.ports.retain(|port, number| {
-                let address = self.ops.nodes.endpoint(name, port).map(|endpoint| endpoint.address);
+                let address = clients.address(name, port);
                 let found = address.map(|at| (node.ip, node.host, *number) = (at.ip(), at.ip().to_string(), at.port()));
                 found.is_ok()
             });

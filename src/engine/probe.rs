@@ -8,6 +8,7 @@ mod disk;
 mod links;
 mod nodes;
 mod packets;
+mod ports;
 mod services;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ pub(crate) use self::clock::unix_ms;
 pub(crate) use self::delay::{DelayedLink, MIN_MEASURABLE_DELAY, count_trips};
 pub(crate) use self::nodes::StartFailure;
 pub(crate) use self::packets::ActiveRules;
+pub(crate) use self::ports::PortCheck;
 pub(crate) use self::services::ServiceProbe;
 use crate::backend::NodeOps;
 

@@ -4,7 +4,6 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
@@ -12,7 +11,7 @@ use tokio::task::JoinSet;
 use trialnet_model::PublishedPort;
 use trialnet_model::error::{InfraCode, InfraError};
 
-use crate::backend::Nodes;
+use crate::clients::HostClients;
 
 /// The pause after a failed `accept`, as when the process has no file descriptor left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -45,8 +44,8 @@ impl Listeners {
     }
 
     /// Forwards connections to the `nodes` until the returned tasks are dropped.
-    pub(crate) fn forward(self, nodes: &Arc<dyn Nodes>) -> JoinSet<()> {
-        let serve = |(listener, published)| accept_clients(listener, published, Arc::clone(nodes));
+    pub(crate) fn forward(self, nodes: &HostClients) -> JoinSet<()> {
+        let serve = |(listener, published)| accept_clients(listener, published, nodes.clone());
         self.0.into_iter().map(serve).collect()
     }
 }
@@ -60,15 +59,15 @@ fn describe_failure(published: &PublishedPort, address: SocketAddr, error: io::E
         .with_help(help)
 }
 
-async fn accept_clients(listener: TcpListener, published: PublishedPort, nodes: Arc<dyn Nodes>) {
+async fn accept_clients(listener: TcpListener, published: PublishedPort, nodes: HostClients) {
     let mut connections = JoinSet::new();
     loop {
         let Ok((client, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        match nodes.endpoint(&published.node, &published.port) {
-            Ok(endpoint) => drop(connections.spawn(forward_connection(client, endpoint.address))),
+        match nodes.address(&published.node, &published.port) {
+            Ok(address) => drop(connections.spawn(forward_connection(client, address))),
             Err(error) => tracing::warn!("cannot forward a connection to {}: {error}", published.address),
         }
         while connections.try_join_next().is_some() {}

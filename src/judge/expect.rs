@@ -16,6 +16,7 @@ pub(crate) mod progress;
 mod readings;
 mod rule;
 mod series;
+mod service;
 pub(crate) mod step_text;
 pub(crate) mod window;
 
@@ -36,6 +37,7 @@ use crate::expect::conditions::NodeCondition;
 use crate::expect::halts::{HaltRule, RecoveryRule};
 use crate::expect::load_goals::LoadRule;
 use crate::expect::rule::{Decision, Rule};
+use crate::expect::service::ServiceResponses;
 use crate::expect::step_text::unfinished_step_draft;
 use crate::expect::window::Evaluator;
 use crate::ledger::{Evaluation, Ledger, Subject};
@@ -67,6 +69,12 @@ fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
             (Condition::Load { of, goal }, Window::For(time)) => Box::new(LoadRule::new(of, *goal, began, time)),
             (Condition::Packet { state, .. }, window) => Box::new(Evaluator::new(
                 Attempts::of_packet(step, expect, *state),
+                step,
+                began,
+                window,
+            )),
+            (condition @ Condition::ServiceResponse(..), window) => Box::new(Evaluator::new(
+                ServiceResponses::new(step, condition),
                 step,
                 began,
                 window,

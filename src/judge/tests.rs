@@ -282,6 +282,7 @@ impl PlanExt for Plan {
         let load = Load {
             checked: false,
             generation: None,
+            service: None,
             id: "l".to_owned(),
             rate,
             ramp: Vec::new(),

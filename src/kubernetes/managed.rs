@@ -4,6 +4,7 @@
 //! startup failures come from the API server, not from the injector.
 
 mod claims;
+mod clients;
 mod cluster_faults;
 mod groups;
 mod job;
@@ -37,6 +38,7 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Isolation, Ms, Plan};
 use trialnet_rpc::endpoint::{ByteStream, Dialer};
 
+use self::clients::ClusterClients;
 use self::job::Jobs;
 use self::network::Network;
 pub(crate) use self::relays::PortsByNode;
@@ -282,7 +284,12 @@ impl Deployer for Kubernetes {
             if env.options.agent_requirements.any() {
                 network.agents.get_or_connect(env.connect_to_agents(&pods)).await?;
             }
-            let attached = AttachedNetwork::new(pods, network.agents.clone(), &deployed, env.options.persistence);
+            let attached = AttachedNetwork::new(
+                Arc::clone(&pods),
+                network.agents.clone(),
+                &deployed,
+                env.options.persistence,
+            );
             let attached = (!deployed.is_empty()).then(|| Arc::new(attached));
             network.has_observer = observer.is_some();
             network.observe = settings.observe;
@@ -292,10 +299,14 @@ impl Deployer for Kubernetes {
                 links,
                 replacements: Mutex::new(replacements.into_iter().zip(later_images).collect()),
             };
-            network.deployment = Some(Arc::clone(self.0.deployment.get_or_init(|| Arc::new(deployment))));
+            let deployment = Arc::clone(self.0.deployment.get_or_init(|| Arc::new(deployment)));
+            network.deployment = Some(Arc::clone(&deployment));
             let ops = network.start(env).await?;
             self.0.run.record_milestone(Milestone::ContainersStarted);
-            Ok(groups::add_to(ops, env, attached))
+            let mut ops = groups::add_to(ops, env, attached);
+            let clients = ClusterClients::new(deployment, pods, Arc::clone(&ops.nodes), self.0.run.agents.clone());
+            ops.clients = Some(Arc::new(clients));
+            Ok(ops)
         })
     }
 

@@ -4,6 +4,7 @@
 //! on `0.0.0.0` at the chain's default ports. A node reaches a peer through a loopback address in its own pod, where
 //! its supervisor proxies to the peer's Service.
 
+pub mod client;
 pub mod images;
 pub mod job;
 pub mod lease;

@@ -54,6 +54,8 @@ impl Router {
         NodeOps {
             nodes: this.clone(),
             links: this.clone(),
+            // Validation rejects clients for a network in several clusters.
+            clients: None,
             volumes: Some(this.clone()),
             mounts: Some(this.clone()),
             stressors: Some(this.clone()),

@@ -3,6 +3,7 @@
 //! On Linux, all of 127.0.0.0/8 is local without any setup. Each run reserves a slot, which is the range 127.N.0.0/16
 //! for an N from 1 to 126. Node i (counted from 0) listens on 127.N.0.(i+1) at the chain's default ports. The proxy
 //! through which it connects to node j listens on 127.N.(i+1).(j+1), and node j advertises 127.N.(j+1).(j+1).
+//! If the ports of node i may get a fault, its clients use 127.N.(i+1).0.
 //! A port that a node binds on all addresses gets a number of its own. Other systems use free ports on 127.0.0.1.
 
 use std::collections::BTreeMap;
@@ -51,6 +52,12 @@ fn in_same_slot(ip: IpAddr, third: u8, fourth: u8) -> Option<IpAddr> {
 pub(super) fn link_source(node: IpAddr) -> Option<IpAddr> {
     let IpAddr::V4(ip) = node else { return None };
     in_same_slot(node, 255, ip.octets()[3])
+}
+
+/// Returns the IP at which clients reach the node whose IP is `node`, if its ports may get a fault.
+pub(super) fn client_ip(node: IpAddr) -> Option<IpAddr> {
+    let IpAddr::V4(ip) = node else { return None };
+    in_same_slot(node, ip.octets()[3], 0)
 }
 
 /// Returns the source IP for trialnet's probes of the proxy at `link`; `None` if the run uses only 127.0.0.1. The

@@ -30,6 +30,7 @@ impl Local {
     pub fn ops(&self) -> NodeOps {
         let this = Arc::new(self.clone());
         NodeOps {
+            clients: Some(this.clone()),
             volumes: Some(this.clone()),
             clocks: Some(this.clone()),
             #[cfg(target_os = "linux")]
@@ -149,6 +150,7 @@ impl Deployer for Local {
                     });
                 }
             }
+            self.open_port_proxies(requests, &mut addresses).await?;
             let baseline = blocking(traffic::Baseline::read).await?;
             self.command(LocalRequest::OpenLinks(defs)).await?;
             self.write_home(SCRATCH, |dir| home::create_volumes(dir, &[])).await?;
@@ -209,6 +211,7 @@ impl Deployer for Local {
     fn destroy(&self, Teardown { grace, keep_homes }: Teardown) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
             *lock(&self.shared.homes_open) = false;
+            self.close_port_proxies();
             let Some(supervisor) = self.shared.supervisor.get() else {
                 return Vec::new();
             };

@@ -11,6 +11,7 @@
 //! backend instead of approximating them.
 
 mod address;
+mod clients;
 mod deploy;
 #[cfg(target_os = "linux")]
 mod disks;
@@ -33,7 +34,9 @@ use nix::sys::signal::Signal;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio::sync::{OnceCell, mpsc};
+use tokio::task::JoinSet;
 use trialnet_agent::host::{self, OomKills};
+use trialnet_agent::net::proxy::PortProxies;
 use trialnet_agent::process::cpu_wait::CpuWaitMeter;
 use trialnet_agent::process::process_table::{self, ProcessId};
 use trialnet_agent::process::usage::UsageMeter;
@@ -79,6 +82,8 @@ pub struct LocalOptions {
     pub state_dir: Option<PathBuf>,
     /// The nodes whose disks get faults; see [`trialnet_model::Plan::fuse_nodes`].
     pub fuse_nodes: BTreeSet<NodeName>,
+    /// The nodes whose ports may get a fault; see [`trialnet_model::Plan::port_fault_nodes`].
+    pub port_fault_nodes: BTreeSet<NodeName>,
     /// The home directories that outlast the run, by node or service. All others are in the run directory.
     pub lasting_homes: BTreeMap<NodeName, PathBuf>,
     /// Selects the loopback range to try first, for nodes whose data may contain their addresses. Equal values select
@@ -107,6 +112,7 @@ impl LocalOptions {
             lease: Ms::secs(10),
             state_dir: None,
             fuse_nodes: BTreeSet::new(),
+            port_fault_nodes: BTreeSet::new(),
             lasting_homes: BTreeMap::new(),
             address_seed: None,
             orphan_limits: StopLimits::fixed(Ms::secs(1)),
@@ -154,6 +160,9 @@ struct Shared {
     supervisor: OnceCell<Helper<LocalRequest>>,
     /// The addresses of the nodes and link proxies, and the host's unrelated connections, which traffic checks ignore.
     network: OnceLock<(Addresses, traffic::Baseline)>,
+    port_proxies: PortProxies,
+    /// The tasks that pass UDP on at the addresses of `port_proxies`.
+    udp_relays: Mutex<JoinSet<std::io::Result<()>>>,
     nodes: Mutex<BTreeMap<NodeName, TrackedNode>>,
     /// Whether the nodes' home directories may be written; `false` from teardown on. Writers hold the lock, so that
     /// teardown cannot remove a directory during a write.
@@ -196,6 +205,8 @@ impl Local {
                 records,
                 supervisor: OnceCell::new(),
                 network: OnceLock::new(),
+                port_proxies: PortProxies::default(),
+                udp_relays: Mutex::default(),
                 nodes: Mutex::default(),
                 homes_open: Mutex::new(true),
                 oom_kills: Mutex::default(),

@@ -227,6 +227,7 @@ impl Disruption {
                 &[need::PACKETS]
             }
             Self::Link(_, Impairment::Rate(_)) => &[need::LOOPBACK],
+            Self::Port(..) => &[need::LOOPBACK, need::CLIENT_POD],
             Self::Stress { memory: 0, .. } => &[need::STRESS],
             Self::Stress { .. } => &[need::STRESS, need::MEMORY_LIMIT],
             Self::Volume(VolumeCondition::Fill(_)) => &[need::VOLUME_LIMIT],

@@ -12,6 +12,7 @@ mod impact;
 pub mod link;
 mod mechanism;
 pub mod misbehave;
+pub mod port;
 pub mod timeline;
 pub mod twin;
 pub mod volume;

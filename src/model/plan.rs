@@ -1,6 +1,7 @@
 //! The plan: a validated scenario, and the queries on it that several crates share.
 
 pub mod binary;
+pub mod clients;
 pub mod command;
 pub mod data;
 pub(crate) mod expect;
@@ -510,6 +511,10 @@ impl Plan {
                 Disruption::Volume(condition) => needs.locks |= condition == VolumeCondition::ReadOnly,
                 Disruption::DiskIo(_) | Disruption::DiscardWrites { .. } => needs.disks = true,
                 Disruption::Dns(_) => needs.delays = true,
+                Disruption::Port(_, shape) => {
+                    needs.packets |= shape.cut;
+                    needs.delays |= !shape.cut;
+                }
                 Disruption::Clock(_)
                 | Disruption::KubeNode(_)
                 | Disruption::Misbehave { .. }

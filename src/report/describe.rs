@@ -140,10 +140,13 @@ pub fn describe_action(action: &Action) -> String {
             let duration = load
                 .duration
                 .map_or("until the steps end".to_owned(), |duration| format!("for {duration}"));
+            let recipients = match &load.service {
+                Some(service) => format!("through {service}"),
+                None => format!("on {}", format_node_names(&load.nodes)),
+            };
             format!(
-                "load of {} {subject} {duration} on {}",
+                "load of {} {subject} {duration} {recipients}",
                 load.describe_rate().trim_end_matches(" tx/s"),
-                format_node_names(&load.nodes)
             )
         }
         Action::Run(run) => {
@@ -362,6 +365,9 @@ pub(crate) fn describe_condition(condition: &Condition) -> String {
         }
         Condition::Log(pattern) => format!("log line with `{}`", ellipsize(&pattern.to_string(), 40)),
         Condition::Response(query, predicate) => format!("{query} {}", ellipsize(&predicate.to_string(), 60)),
+        Condition::ServiceResponse(service, query, predicate) => {
+            format!("{query} {} through {service}", ellipsize(&predicate.to_string(), 60))
+        }
         Condition::Packet { of, state } => format!("the packet of {of} {}", state.as_str()),
         Condition::Reorg(bounds) => format!("reorg depth {bounds}"),
         Condition::Restarts(bounds) => format!("restarts {bounds}"),

@@ -54,6 +54,7 @@ pub(crate) fn create_deployer(
             let mut local = LocalOptions::new(options.exe.clone(), run_dir.into(), run_id.into());
             local.scenario = plan.title();
             local.fuse_nodes = plan.fuse_nodes();
+            local.port_fault_nodes = plan.port_fault_nodes();
             local.unconfined_components = trialnet_chains::unconfined_components(&plan.network);
             local.keeps_homes = options.keep == Keep::Always;
             if local.keeps_homes || plan.network.data.state_dir.is_some() {

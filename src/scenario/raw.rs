@@ -123,6 +123,8 @@ tables! {
         twins: Selectors,
         /// The nodes that may get `disk_delay`, `disk_errors` or `power_loss`. They run on a FUSE file system.
         disks: Selectors,
+        /// The nodes that may get a `delay` or an `isolate` with `port`. Their clients get proxies.
+        ports: Selectors,
         /// The nodes that may get `cordon`, `drain` or `node_failure`. Each gets a cluster node of its own.
         cluster_nodes: Selectors,
         /// The nodes that may become validators. Only Clique needs this.

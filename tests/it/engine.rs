@@ -538,6 +538,7 @@ async fn the_run_wide_load_lasts_as_long_as_the_steps() {
         let load = Action::Load(Load {
             checked: false,
             generation: None,
+            service: None,
             id: Load::WHOLE_RUN_ID.to_owned(),
             rate: 50.0,
             ramp: Vec::new(),

@@ -8,6 +8,7 @@
 mod agent_failure;
 mod attached;
 mod bad_runner;
+mod clients;
 mod cluster;
 mod clusters;
 mod components;

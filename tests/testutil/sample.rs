@@ -94,6 +94,7 @@ pub fn fault(id: &str, disruption: Disruption, targets: Targets, duration: Fault
         Disruption::DiscardWrites { .. } => "power_loss",
         Disruption::Clock(_) => "clock_skew",
         Disruption::Dns(_) => "dns",
+        Disruption::Port(..) => "isolate",
         Disruption::Halt(_) => "halt",
     };
     let mut fault = Fault::new(id, keyword, vec![disruption], targets, duration);

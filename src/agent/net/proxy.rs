@@ -10,6 +10,7 @@
 //! sender.
 
 mod advertised;
+mod ports;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +38,7 @@ use trialnet_model::{Ms, NodeName};
 use trialnet_tasks as tasks;
 
 pub(crate) use self::advertised::OnRefusal;
+pub use self::ports::PortProxies;
 
 /// A link from the component to a port of another node, with the addresses that the link's TCP proxy needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -261,9 +263,10 @@ impl Links {
             target: (def.target.ip().to_string(), def.target.port()),
             source: def.source,
             throughput_probe: def.throughput_probe,
+            probes: ProbeRoutes::default(),
             reached: AtomicBool::new(true),
         };
-        self.add(def.link, def.listen, route)
+        self.add(def.link, def.listen, route).map(drop)
     }
 
     /// Opens the proxy of a link whose target is a host name, which is resolved for each connection.
@@ -275,15 +278,18 @@ impl Links {
             target: (link.host, link.port),
             source: None,
             throughput_probe: None,
+            probes: ProbeRoutes::default(),
             reached: AtomicBool::new(false),
         };
-        self.add(link.link, link.listen, route)
+        self.add(link.link, link.listen, route).map(drop)
     }
 
-    fn add(&mut self, id: LinkId, address: SocketAddr, route: Route) -> Result<(), InfraError> {
+    /// Opens a proxy at `address`, and returns the address that it has got.
+    fn add(&mut self, id: LinkId, address: SocketAddr, route: Route) -> Result<SocketAddr, InfraError> {
         let _entered = self.runtime.enter();
         let failure = format!("cannot listen on {address} for the link {} -> {}", id.from, id.to);
-        let listener = listen(address).context(InfraCode::Address, failure)?;
+        let bound = listen(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
+        let (address, listener) = bound.context(InfraCode::Address, failure)?;
         let (shape, watched) = watch::channel(Shape::default());
         let directions = [(&id.from, &id.to, false), (&id.to, &id.from, true)].map(|(from, to, reverse)| {
             let pacer = Arc::clone(self.pacers.entry((from.clone(), to.clone())).or_default());
@@ -298,7 +304,7 @@ impl Links {
             _task: AbortOnDropHandle::new(task),
         };
         self.links.insert(id, link);
-        Ok(())
+        Ok(address)
     }
 
     /// Returns whether a proxy is open for `link`.
@@ -375,6 +381,9 @@ pub fn unknown_link(LinkId { from, to, port }: &LinkId) -> InfraError {
     InfraError::new(InfraCode::Io, message)
 }
 
+/// The destinations of the connections of probes, by their source address. Each entry serves one connection.
+type ProbeRoutes = Arc<Mutex<BTreeMap<SocketAddr, SocketAddr>>>;
+
 /// Where a link's proxy forwards connections to, and from which source address.
 #[derive(Debug)]
 struct Route {
@@ -382,14 +391,18 @@ struct Route {
     target: (String, u16),
     source: Option<IpAddr>,
     throughput_probe: Option<ThroughputProbe>,
+    probes: ProbeRoutes,
     /// Whether the dialed node is known to be reachable. While this is `false`, the proxy retries without a time limit.
     reached: AtomicBool,
 }
 
 impl Route {
-    /// If the connection from `client` is trialnet's throughput measurement, returns the address to forward it to.
+    /// If the connection from `client` is one of trialnet's measurements, returns the address to forward it to.
     /// Returns `None` for a node's connection.
     fn probe_target(&self, client: SocketAddr) -> Option<SocketAddr> {
+        if let Some(target) = lock(&self.probes).remove(&client) {
+            return Some(target);
+        }
         let probe = self.throughput_probe.filter(|probe| probe.from == client.ip())?;
         Some(SocketAddr::new(probe.to, client.port()))
     }
@@ -428,13 +441,14 @@ async fn proxy_connection(
 ) {
     // Nagle's algorithm would add delays that a direct link does not have.
     drop(client.set_nodelay(true));
+    let probe_target = route.probe_target(address);
     let mut early = Vec::new();
     let (mut next, mut first_failure) = (None, None);
     let mut target = loop {
         if wait_for_link(&client, &mut shape, &mut early, next).await.is_none() {
             return;
         }
-        if let Ok(target) = dial(&route, route.probe_target(address)).await {
+        if let Ok(target) = dial(&route, probe_target).await {
             route.reached.store(true, Ordering::Relaxed);
             break target;
         }

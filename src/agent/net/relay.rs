@@ -75,7 +75,10 @@ async fn forward_connection(client: &mut TcpStream, to: SocketAddr) -> io::Resul
 }
 
 /// Forwards each client's datagrams from a socket of its own, so that the replies can be told apart.
-async fn forward_udp(listener: UdpSocket, to: SocketAddr) -> io::Result<()> {
+///
+/// # Errors
+/// The process is out of sockets.
+pub async fn forward_udp(listener: UdpSocket, to: SocketAddr) -> io::Result<()> {
     let listener = Arc::new(listener);
     let mut clients: HashMap<SocketAddr, mpsc::Sender<Vec<u8>>> = HashMap::new();
     let mut buffer = vec![0; MAX_DATAGRAM];

@@ -34,6 +34,16 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Serves the tunnels that connect to `listener`, until the future is dropped.
 pub async fn serve(listener: TcpListener) {
+    serve_with(listener, respond).await;
+}
+
+/// Like [`serve`], but `respond` decides where a request leads.
+pub(super) async fn serve_with<F>(
+    listener: TcpListener,
+    respond: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+) where
+    F: Future<Output = Result<Response<Empty<Bytes>>, !>> + Send + 'static,
+{
     let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     server
         .initial_stream_window_size(STREAM_WINDOW)
@@ -46,7 +56,7 @@ pub async fn serve(listener: TcpListener) {
         };
         // A failure only makes responses slower.
         drop(stream.set_nodelay(true));
-        tasks::spawn(server.serve_connection(TokioIo::new(stream), service_fn(respond)));
+        tasks::spawn(server.serve_connection(TokioIo::new(stream), service_fn(respond.clone())));
     }
 }
 
@@ -84,7 +94,7 @@ async fn dial(port: u16) -> Option<TcpStream> {
 }
 
 /// Copies bytes in both directions until the client closes its stream.
-async fn relay(client: Stream, mut node: TcpStream) {
+pub(super) async fn relay(client: Stream, mut node: TcpStream) {
     let (mut from_client, mut to_client) = tokio::io::split(client);
     let (mut from_node, mut to_node) = node.split();
     let up = async {
@@ -159,7 +169,11 @@ impl Tunnel {
     }
 
     async fn send(&self, method: Method, uri: &str) -> io::Result<Response<Incoming>> {
-        let request = Request::builder().method(method).uri(uri).body(Empty::new());
+        self.request(Request::builder().method(method).uri(uri)).await
+    }
+
+    pub(super) async fn request(&self, request: hyper::http::request::Builder) -> io::Result<Response<Incoming>> {
+        let request = request.body(Empty::new());
         let response = self.requests.clone().send_request(request.map_err(io::Error::other)?);
         response.await.map_err(io::Error::other)
     }

@@ -1,4 +1,4 @@
-//! Delays, reorders and rewrites packets into a pod with NFQUEUE (`linux/netfilter/nfnetlink_queue.h`, Linux).
+//! Delays, reorders and rewrites packets of a pod with NFQUEUE (`linux/netfilter/nfnetlink_queue.h`, Linux).
 //!
 //! An nf_tables rule (see `nft`) sends the packets to a kernel queue, and one thread per pod releases each after its
 //! delay. The delay ends when the rule expires or the node agent dies; in the second case, queued packets are lost. The
@@ -19,7 +19,7 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Ms, PacketAnomaly};
 
 use super::nft;
-use super::protocol::Rules;
+use super::protocol::{PortRule, Rules};
 use crate::net::netlink::{self, Attributes, NLM_F_ACK, field};
 
 /// The number of trialnet's NFQUEUE, chosen to avoid conflicts. Queue numbers are per network namespace.
@@ -32,6 +32,12 @@ const BUFFER: usize = 8 << 20;
 const HEADER: u32 = 20;
 /// The offset of the source address in an IPv4 header.
 const SENDER: usize = 12;
+/// The offset of the destination address in an IPv4 header.
+const RECEIVER: usize = 16;
+/// The most bytes from the start of an IPv4 packet to the end of its ports.
+const UP_TO_PORTS: u32 = 64;
+/// The IP protocol number of TCP.
+pub(super) const TCP: u8 = 6;
 /// How often the thread that delays a pod's packets checks whether the delay was removed or has expired.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -87,7 +93,7 @@ impl DelayConfig {
         if corrupts || self.rules.dns.is_some() {
             MAX_COPY
         } else {
-            HEADER
+            UP_TO_PORTS
         }
     }
 
@@ -106,6 +112,7 @@ impl DelayConfig {
             return Some(verdict);
         }
         let from = field(&packet, SENDER).map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from);
+        let on_port = find_port_rule(&packet, &self.rules.ports);
         let has = |anomaly| {
             let mut rules = self.rules.anomalies.iter();
             rules.any(|rule| rule.anomaly == anomaly && rule.peer.contains(&from) && rand::random_bool(rule.share))
@@ -117,10 +124,15 @@ impl DelayConfig {
             return Some(Verdict::Replace(packet));
         }
         let delay = self.rules.delays.iter().find(|rule| rule.from.contains(&from));
-        let due = now + delay.map_or(Duration::ZERO, |rule| sample_delay(rule.latency, rule.jitter));
+        let due = now
+            + delay.map_or(Duration::ZERO, |rule| sample_delay(rule.latency, rule.jitter))
+            + on_port.map_or(Duration::ZERO, |rule| {
+                sample_delay(rule.shape.latency, rule.shape.jitter)
+            });
+        let flow = (from, on_port.map(|rule| rule.port));
         match has(PacketAnomaly::Reorder) {
-            true => delayed.push_out_of_order(id, from, due),
-            false => delayed.push(id, from, due),
+            true => delayed.push_out_of_order(id, flow, due),
+            false => delayed.push(id, flow, due),
         }
         None
     }
@@ -189,22 +201,42 @@ impl Delays {
     }
 }
 
+/// Returns the rule for the port to or from which an IP `packet` goes.
+fn find_port_rule<'a>(packet: &[u8], rules: &'a [PortRule]) -> Option<&'a PortRule> {
+    let header_length = usize::from(packet.first()? & 0xf) * 4;
+    let end = |address, port| {
+        Some((
+            Ipv4Addr::from(field::<4>(packet, address)?),
+            u16::from_be_bytes(field(packet, port)?),
+        ))
+    };
+    let (sender, receiver) = (end(SENDER, header_length)?, end(RECEIVER, header_length + 2)?);
+    let matches = |rule: &&PortRule| {
+        let mut ends = [(receiver, sender.0), (sender, receiver.0)].into_iter();
+        ends.any(|(own, client)| own == (rule.ip, rule.port) && Some(client) != rule.except)
+    };
+    rules.iter().find(matches).filter(|_| packet.get(9) == Some(&TCP))
+}
+
 /// Returns a random delay, uniform within `latency` ± `jitter`.
 fn sample_delay(latency: Ms, jitter: Ms) -> Duration {
     let offset = jitter.duration().mul_f64(2.0 * rand::random::<f64>());
     (latency.duration() + offset).saturating_sub(jitter.duration())
 }
 
-/// Delayed packets, ordered by release time. Each sender's packets stay in order.
+/// A sender, and the port if a rule for it applies. The delay of a port must not hold up the sender's other packets.
+type Flow = (Ipv4Addr, Option<u16>);
+
+/// Delayed packets, ordered by release time. The packets of each [`Flow`] stay in order.
 #[derive(Default)]
 struct DelayedPackets {
     waiting: BinaryHeap<Reverse<(Instant, u64, u32)>>,
-    last: BTreeMap<Ipv4Addr, Instant>,
+    last: BTreeMap<Flow, Instant>,
     sequence: u64,
 }
 
 impl DelayedPackets {
-    fn push(&mut self, packet: u32, from: Ipv4Addr, due: Instant) {
+    fn push(&mut self, packet: u32, from: Flow, due: Instant) {
         let last = self.last.entry(from).or_insert(due);
         *last = due.max(*last);
         self.sequence += 1;
@@ -212,7 +244,7 @@ impl DelayedPackets {
     }
 
     /// Adds a packet that the sender's following packets overtake.
-    fn push_out_of_order(&mut self, packet: u32, from: Ipv4Addr, due: Instant) {
+    fn push_out_of_order(&mut self, packet: u32, from: Flow, due: Instant) {
         let in_order = self.last.get(&from).map_or(due, |last| due.max(*last));
         self.sequence += 1;
         self.waiting
@@ -348,9 +380,9 @@ mod tests {
         let (begun, at) = (Instant::now(), |ms| Duration::from_millis(ms));
         let (one, other) = (Ipv4Addr::LOCALHOST, Ipv4Addr::BROADCAST);
         let mut line = DelayedPackets::default();
-        line.push(1, one, begun + at(30));
-        line.push(2, one, begun + at(10));
-        line.push(3, other, begun + at(20));
+        line.push(1, (one, None), begun + at(30));
+        line.push(2, (one, None), begun + at(10));
+        line.push(3, (other, None), begun + at(20));
         assert_eq!(line.pop_due(begun + at(19)), None);
         assert_eq!(line.pop_due(begun + at(20)), Some(3));
         assert_eq!(line.pop_due(begun + at(20)), None);

@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 use nix::sys::socket::SockProtocol;
 use trialnet_model::{Ms, PacketAnomaly};
 
-use super::protocol::{AnomalyRule, DelayRule, EgressLimit, LossRule, Rules};
+use super::protocol::{AnomalyRule, DelayRule, EgressLimit, LossRule, PortRule, Rules};
 use super::{delays, dns, tc};
 use crate::net::netlink::{self, Attributes, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE};
 use crate::net::udp_probe::HANDSHAKE;
@@ -52,6 +52,14 @@ const NF_ACCEPT: u32 = 1;
 /// The headers from which a rule can load bytes (`NFT_PAYLOAD_NETWORK_HEADER`, `NFT_PAYLOAD_TRANSPORT_HEADER`).
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
+/// The offset of the transport protocol in the IP header.
+const PROTOCOL: u32 = 9;
+/// The offsets of the ports from the start of a TCP header.
+const TCP_SOURCE_PORT: u32 = 0;
+const TCP_DESTINATION_PORT: u32 = 2;
+/// The operators `NFT_CMP_EQ` and `NFT_CMP_NEQ`.
+const EQUAL: u32 = 0;
+const NOT_EQUAL: u32 = 1;
 /// The offsets of the source port and of the payload from the start of a UDP header.
 const UDP_SOURCE_PORT: u32 = 0;
 const UDP_PAYLOAD: u32 = 8;
@@ -120,15 +128,18 @@ fn load(list: &mut Attributes, header: u32, offset: u32, length: u32) {
 
 /// Appends a test whether the packet is a UDP datagram with these `bytes`, at most 16, at `offset` from its header.
 fn match_udp(list: &mut Attributes, offset: u32, bytes: &[u8]) {
-    for (header, offset, value) in [(NETWORK_HEADER, 9, &[dns::UDP][..]), (TRANSPORT_HEADER, offset, bytes)] {
-        load(list, header, offset, value.len() as u32);
-        expression(list, "cmp", |compare| {
-            compare.number(1, REGISTER);
-            // `NFT_CMP_EQ`.
-            compare.number(2, 0);
-            compare.nest(3, |data| data.bytes(1, value));
-        });
-    }
+    compare(list, (NETWORK_HEADER, PROTOCOL), EQUAL, &[dns::UDP]);
+    compare(list, (TRANSPORT_HEADER, offset), EQUAL, bytes);
+}
+
+/// Appends a comparison of `value` with the bytes at an offset in one of the packet's headers.
+fn compare(list: &mut Attributes, (header, offset): (u32, u32), operator: u32, value: &[u8]) {
+    load(list, header, offset, value.len() as u32);
+    expression(list, "cmp", |compare| {
+        compare.number(1, REGISTER);
+        compare.number(2, operator);
+        compare.nest(3, |data| data.bytes(1, value));
+    });
 }
 
 /// Appends an action that sends a copy of an outgoing packet with the probability `share`: `dup to ip daddr`.
@@ -264,6 +275,9 @@ impl Batch {
         for rule in &rules.losses {
             self.rule(IN, LOCAL_IN.1, &rule.from, |list| add_drop(list, rule));
         }
+        for rule in rules.ports.iter().filter(|rule| rule.shape.cut) {
+            self.port_rules(rule, |list| add_verdict(list, NF_DROP));
+        }
         // Drop rules come first, so dropped packets are not queued. The queue thread knows each sender's faults.
         let senders: Vec<_> = rules.queued_senders().into_iter().collect();
         if !senders.is_empty() {
@@ -286,8 +300,31 @@ impl Batch {
         for (index, limit) in (0..).zip(&rules.rate_limits) {
             self.rule(OUT, LOCAL_OUT.1, &limit.to, |list| set_class(list, tc::class(index)));
         }
+        // These come last, because a queued packet skips the later rules.
+        for rule in rules.ports.iter().filter(|rule| !rule.shape.cut) {
+            self.port_rules(rule, |list| add_queue(list, queueing));
+        }
         // The table exists, so this only requests an acknowledgment.
         self.message(NEW_TABLE, NLM_F_CREATE | NLM_F_ACK, |table| table.text(1, TABLE));
+    }
+
+    /// Adds the rules that apply `action` to the packets to and from the port of `rule`.
+    fn port_rules(&mut self, rule: &PortRule, action: impl Fn(&mut Attributes)) {
+        let (source, destination) = (LOCAL_IN.1, LOCAL_OUT.1);
+        let directions = [
+            (IN, destination, TCP_DESTINATION_PORT, source),
+            (OUT, source, TCP_SOURCE_PORT, destination),
+        ];
+        for (chain, own, port, client) in directions {
+            self.rule(chain, own, &[rule.ip], |list| {
+                compare(list, (NETWORK_HEADER, PROTOCOL), EQUAL, &[delays::TCP]);
+                compare(list, (TRANSPORT_HEADER, port), EQUAL, &rule.port.to_be_bytes());
+                if let Some(spared) = rule.except {
+                    compare(list, (NETWORK_HEADER, client), NOT_EQUAL, &spared.octets());
+                }
+                action(list);
+            });
+        }
     }
 
     /// Appends the message that begins or ends an nf_tables transaction.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::disk::DiskFault;
 use trialnet_model::fault::dns::DnsFault;
+use trialnet_model::fault::port::PortShape;
 use trialnet_model::{Ms, PacketAnomaly};
 
 use super::token::Token;
@@ -158,6 +159,8 @@ pub struct Rules {
     pub rate_limits: Vec<EgressLimit>,
     /// Rules that duplicate outgoing packets, and corrupt or reorder incoming ones.
     pub anomalies: Vec<AnomalyRule>,
+    /// The faults on the pod's TCP ports.
+    pub ports: Vec<PortRule>,
     /// The fault that replaces incoming DNS responses.
     pub dns: Option<DnsFault>,
     /// The FUSE file system to mount in the pod's containers. A mount lasts as long as its container.
@@ -178,7 +181,7 @@ impl Rules {
     /// Returns whether any packets must pass through the node agent.
     #[must_use]
     pub fn needs_queue(&self) -> bool {
-        self.dns.is_some() || !self.queued_senders().is_empty()
+        self.dns.is_some() || !self.queued_senders().is_empty() || self.ports.iter().any(|rule| !rule.shape.cut)
     }
 
     /// Returns the addresses whose packets the node agent delays, corrupts or reorders.
@@ -199,6 +202,7 @@ impl Rules {
             && self.delays.is_empty()
             && self.rate_limits.is_empty()
             && self.anomalies.is_empty()
+            && self.ports.is_empty()
             && self.dns.is_none()
     }
 
@@ -218,6 +222,19 @@ pub struct AnomalyRule {
     pub peer: Vec<Ipv4Addr>,
     /// The probability for each packet, from 0 to 1.
     pub share: f64,
+}
+
+/// A rule that drops or delays the TCP packets to and from one port at a pod's IP address. Loopback is not affected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortRule {
+    /// The pod's IP address.
+    pub ip: Ipv4Addr,
+    /// The port's number.
+    pub port: u16,
+    /// What happens to the packets.
+    pub shape: PortShape,
+    /// The client that the rule spares.
+    pub except: Option<Ipv4Addr>,
 }
 
 /// A FUSE file system over a volume of a pod, and its faults.

@@ -154,6 +154,7 @@ fn senders_are_funded_in_the_genesis() {
         Action::Load(Load {
             checked: false,
             generation: None,
+            service: None,
             id: "many".into(),
             rate: 10.0,
             ramp: Vec::new(),

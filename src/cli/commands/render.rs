@@ -246,6 +246,7 @@ pub fn objects_with_images(
     if let Some(observer) = trialnet_engine::observer(plan, chain, &rendered) {
         objects.extend(objects::observer::objects(&observer, &addresses, &options)?);
     }
+    objects.extend(plan.needs_client_pod().then(|| objects::client::stateful_set(&options)));
     Ok((objects, options))
 }
 

@@ -75,8 +75,8 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "PID", value_parser = parse_process)]
     owner: Option<ProcessId>,
 
-    /// Prepare nodes for steps that cannot be set up after their start: `twins`, `disks`, `cluster_nodes` or
-    /// `validators`. NODES are selectors separated by commas [default: all that qualify]. The network is always
+    /// Prepare nodes for steps that cannot be set up after their start: `twins`, `disks`, `ports`, `cluster_nodes`
+    /// or `validators`. NODES are selectors separated by commas [default: all that qualify]. The network is always
     /// prepared for the file's steps.
     #[arg(long, value_name = "RESOURCE[=NODES]", value_parser = parse_prepared)]
     prepare: Vec<PreparedNodes>,

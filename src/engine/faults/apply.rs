@@ -107,6 +107,7 @@ impl Injector {
                 }
                 // Applied above.
                 Disruption::Link(..)
+                | Disruption::Port(..)
                 | Disruption::Stress { .. }
                 | Disruption::DiskIo(_)
                 | Disruption::Clock(_)
@@ -156,6 +157,7 @@ impl Injector {
                 Disruption::DiscardWrites { .. } => {}
                 // Restored above.
                 Disruption::Link(..)
+                | Disruption::Port(..)
                 | Disruption::Stress { .. }
                 | Disruption::DiskIo(_)
                 | Disruption::Clock(_)
@@ -167,7 +169,7 @@ impl Injector {
         Ok(())
     }
 
-    /// Applies the settings that overlapping faults share: the state of all links if `fault` affects links, and the
+    /// Applies the settings that overlapping faults share: all links or ports if `fault` affects any, and the
     /// stressors, disk faults, clocks or DNS faults of `nodes`. Each backend call sets the combined state for all
     /// active faults.
     pub(super) async fn apply_shared(
@@ -182,6 +184,9 @@ impl Injector {
             rules.begin_update(links.packets.clone());
             ops.links.set_links(&links).await?;
             rules.commit_update();
+        }
+        if fault.impact.acts_on_clients() {
+            ops.clients()?.set_port_faults(&desired.port_shapes()).await?;
         }
         if fault.fault.stressor().is_some() {
             let stressors = ops.stressors()?;

@@ -7,6 +7,7 @@ use trialnet_model::fault::clock::{ClockSkew, SKEW_VERIFY_TIMEOUT};
 use trialnet_model::fault::disk::DiskFault;
 use trialnet_model::fault::dns::DnsFault;
 use trialnet_model::fault::link::{Handshakes, LinkId, PacketShape, TYPICAL_MTU, rate_queue};
+use trialnet_model::fault::port::PortShape;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{
     Capability, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
@@ -20,7 +21,8 @@ use super::state::{ActiveFault, State};
 use super::twins::TwinCheck;
 use crate::links::{connects, link_ids};
 use crate::probe::{
-    DelayedLink, MIN_MEASURABLE_DELAY, ProbeFailure, Probed, SampleSize, VERIFY_TIMEOUT, count_trips, poll_probe,
+    DelayedLink, MIN_MEASURABLE_DELAY, PortCheck, ProbeFailure, Probed, SampleSize, VERIFY_TIMEOUT, count_trips,
+    poll_probe,
 };
 
 /// The timeout for verifying link delays. It is long because measurements are inconclusive while the host is busy.
@@ -95,6 +97,7 @@ pub(super) enum NodeCheck {
     /// The node's lookups have the fault's result if `true`, and otherwise do not.
     Dns(DnsFault, bool),
     Twin(TwinCheck),
+    Port(PortCheck),
 }
 
 /// The occasion on which an active fault is checked. It determines how thorough and how intrusive the checks are.
@@ -169,6 +172,17 @@ impl<'a> ProbeChecks<'a> {
             .collect()
     }
 
+    /// Returns the checks that `port` of each running target has its desired state, without the `reverted` fault.
+    fn on_port(&self, port: &str, reverted: Option<PortShape>) -> Vec<ProbeCheck> {
+        self.on_each(DesiredNode::responds, |node| {
+            NodeCheck::Port(PortCheck {
+                port: port.to_owned(),
+                expected: self.desired.node(node).ports.get(port).copied().unwrap_or_default(),
+                reverted,
+            })
+        })
+    }
+
     fn node_effect(&self, disruption: &Disruption, occasion: Occasion) -> Vec<ProbeCheck> {
         let (fault, started) = (&self.fault.fault, &self.fault.started);
         let is_injection = occasion == Occasion::Injection;
@@ -203,6 +217,7 @@ impl<'a> ProbeChecks<'a> {
             Disruption::DiskIo(disk) => self.on(DesiredNode::has_containers, NodeCheck::DiskFaulty(disk.clone())),
             Disruption::DiscardWrites { .. } => self.on(|_| is_injection, NodeCheck::WritesDiscarded),
             Disruption::Dns(dns) => self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), true)),
+            Disruption::Port(port, _) => return self.on_port(port, None),
             Disruption::Clock(_) => {
                 let without = DesiredState::new(self.state, |other| other.id() != fault.id);
                 return self.on_each(DesiredNode::responds, |node| NodeCheck::Clock {
@@ -281,6 +296,7 @@ impl<'a> ProbeChecks<'a> {
                 NodeCheck::Clock { expected, previous }
             }),
             Disruption::Dns(dns) => vec![self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), false))],
+            Disruption::Port(port, shape) => self.on_port(port, Some(*shape)),
             Disruption::Link(..) | Disruption::DiscardWrites { .. } => Vec::new(),
         }
     }
@@ -589,6 +605,7 @@ impl FaultController {
             }
             NodeCheck::WritesDiscarded => poll_probe(timeout, || prober.check_markers(node)).await,
             NodeCheck::Dns(fault, is_active) => poll_probe(timeout, || prober.check_dns(node, fault, *is_active)).await,
+            NodeCheck::Port(check) => poll_probe(timeout, || prober.check_port(node, check)).await,
             NodeCheck::Twin(check) => self.check_twin(node, *check, timeout).await,
             NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
         }

@@ -11,6 +11,7 @@ use trialnet_model::fault::disk::DiskFault;
 use trialnet_model::fault::dns::DnsFault;
 use trialnet_model::fault::link::{LinkId, LinkShape, PacketShape};
 use trialnet_model::fault::misbehave;
+use trialnet_model::fault::port::{PortShape, PortShapes};
 use trialnet_model::{
     Disruption, Impairment, KubeNodeAction, Ms, NodeName, OnRestart, ProcessAction, Stress, VolumeCondition,
 };
@@ -61,6 +62,8 @@ pub(super) struct DesiredNode {
     pub(super) disk_faults: Vec<DiskFault>,
     pub(super) clock: ClockSkew,
     pub(super) dns: Option<DnsFault>,
+    /// The combined faults of the node's ports, by port name.
+    pub(super) ports: BTreeMap<String, PortShape>,
     /// The misbehaviors that active faults require of the node, including those whose start height is not reached yet.
     pub(super) misbehaviors: Vec<String>,
     /// Whether a fault prevents writes to the node's volume, which may make the node exit.
@@ -94,6 +97,10 @@ impl DesiredNode {
                 Disruption::DiskIo(disk) => self.disk_faults.push(disk.clone()),
                 Disruption::Clock(skew) => self.clock = self.clock.with_fault(*skew, fault.injected_ms),
                 Disruption::Dns(dns) => self.dns = Some(dns.clone()),
+                Disruption::Port(port, shape) => {
+                    let combined = self.ports.entry(port.clone()).or_default();
+                    *combined = combined.combine(*shape);
+                }
                 Disruption::Misbehave { behavior, .. } => self.misbehaviors.push(behavior.clone()),
                 Disruption::Process(ProcessAction::Restart | ProcessAction::Upgrade)
                 | Disruption::KubeNode(KubeNodeAction::Cordon)
@@ -266,6 +273,14 @@ impl DesiredState {
     pub(super) fn healthy_links(&self, mut links: Vec<LinkId>) -> Vec<LinkId> {
         links.retain(|link| !self.shapes.contains_key(link) && !self.has_packet_fault(link));
         self.live_links(links)
+    }
+
+    pub(super) fn port_shapes(&self) -> PortShapes {
+        let mut shapes = PortShapes::new();
+        for (name, node) in &self.nodes {
+            shapes.extend((node.ports.iter()).map(|(port, shape)| ((name.clone(), port.clone()), *shape)));
+        }
+        shapes
     }
 
     pub(super) fn link_state(&self) -> LinkState {

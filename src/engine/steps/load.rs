@@ -13,21 +13,23 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
-use trialnet_chain::{SENDERS, Transactions};
+use trialnet_chain::{RPC, SENDERS, Transactions};
 use trialnet_judge::Judge;
+use trialnet_model::error::InfraError;
 use trialnet_model::record::load::LoadCounts;
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::sync::lock;
 use trialnet_model::{Load, LoadStage, Ms};
-use trialnet_rpc::{MAX_BATCH, RpcError};
+use trialnet_rpc::{MAX_BATCH, Rpc, RpcError};
 use trialnet_tasks::join_all;
 
 use self::blocks::{Uncommitted, start_counting_commits};
 use self::follow_up::StartedLoad;
 use super::workload::CheckedLoad;
+use crate::clients;
 use crate::follow::debts::wait_for_commits;
 use crate::follow::load_txs::LoadSample;
-use crate::network::Network;
+use crate::network::{Network, RPC_TIMEOUT};
 use crate::steps::inputs::send_generated_load;
 use crate::tx_results::{is_malformed, report_if_malformed};
 
@@ -45,6 +47,8 @@ struct Generator<'a> {
     steps_done: &'a CancellationToken,
     transactions: &'static dyn Transactions,
     load: &'a Load,
+    /// The RPC client of each sender.
+    senders: Vec<Rpc>,
     start: Instant,
     /// The time from which no transaction is due; set when that time is reached.
     end: OnceLock<Instant>,
@@ -86,6 +90,10 @@ impl Loads {
         let Some(transactions) = network.chain.capabilities().transactions else {
             return;
         };
+        let senders = match Box::pin(connect_senders(network, load)).await {
+            Ok(senders) => senders,
+            Err(error) => return network.engine.record(error),
+        };
         let uncommitted = start_counting_commits(network, &load.id).await;
         let sample = LoadSample::new(&network.plan, load, uncommitted.first_inclusion.clone());
         let generator = Generator {
@@ -93,6 +101,7 @@ impl Loads {
             steps_done: &self.steps_done,
             transactions,
             load,
+            senders,
             start: Instant::now(),
             end: OnceLock::new(),
             ended: CancellationToken::new(),
@@ -144,6 +153,19 @@ impl Loads {
         join_all(loads.iter().map(|load| load.follow_up())).await;
         wait_for_commits(network).await;
     }
+}
+
+/// Returns the RPC client of each sender. Through a Service, each has its own connection, which keeps it with the node
+/// that knows its account's last transaction.
+async fn connect_senders(network: &Network, load: &Load) -> Result<Vec<Rpc>, InfraError> {
+    let Some(service) = &load.service else {
+        let nodes = load.nodes.iter().cycle().take(SENDERS as usize);
+        return Ok(nodes.map(|node| network.rpc[node].clone()).collect());
+    };
+    let endpoint = clients::connect(network, service, RPC).await?;
+    let factory = trialnet_chain::client_factory(network.chain, network.plan.network.queries().cloned());
+    let connect = |_| network.http.node(endpoint.clone(), factory.clone(), RPC_TIMEOUT);
+    Ok((0..SENDERS).map(connect).collect())
 }
 
 /// Waits until the `planned` end of a load, if it has one, or until `steps_done` is cancelled.
@@ -203,7 +225,7 @@ impl Generator<'_> {
     async fn run_sender(&self, sender: u64) {
         let Self { network, load, .. } = self;
         let target = sender as usize % load.nodes.len();
-        let rpc = &network.rpc[&load.nodes[target]];
+        let rpc = &self.senders[sender as usize];
         let own_turns = || (sender..).step_by(SENDERS as usize);
         for stage in load.stages() {
             let size = ((stage.rate / MAX_UNBATCHED_RATE).ceil() as usize).clamp(1, MAX_BATCH);
@@ -231,8 +253,11 @@ impl Generator<'_> {
     async fn report_if_malformed(&self, target: usize, error: &RpcError) {
         let Self { network, load, .. } = self;
         let (_, reason) = error.to_failure();
-        let node = load.nodes[target].clone();
-        let is_in_sync = move |judge: &Judge| judge.view().is_in_sync(&node);
+        let nodes = match load.service {
+            Some(_) => network.rpc.keys().cloned().collect(),
+            None => vec![load.nodes[target].clone()],
+        };
+        let is_in_sync = move |judge: &Judge| nodes.iter().all(|node| judge.view().is_in_sync(node));
         if is_malformed(network, &reason) && network.engine.query(is_in_sync).await {
             report_if_malformed(network, &load.id, &reason);
         }
@@ -260,7 +285,10 @@ impl Generator<'_> {
                     RpcFailure::Timeout => counts.timed_out += 1,
                     _ => counts.refused += 1,
                 }
-                counts.error = Some(format!("{}: {reason}", self.load.nodes[target]));
+                counts.error = Some(match &self.load.service {
+                    Some(service) => format!("{service}: {reason}"),
+                    None => format!("{}: {reason}", self.load.nodes[target]),
+                });
             }
         }
     }

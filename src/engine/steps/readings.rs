@@ -6,18 +6,20 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 use trialnet_model::definition::query::{Query, Request};
 use trialnet_model::error::{BoxError, InfraCode};
-use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, compile_regex, parse_number};
+use trialnet_model::plan::clients::KubeService;
+use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, compile_regex, parse_number, text_of};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::series::{MEASUREMENT_INTERVAL, Series, Statistic};
-use trialnet_model::{Action, Condition, Expect, Ms, NodeName};
+use trialnet_model::{Action, Condition, Expect, Ms, NodeName, abbreviate};
 use trialnet_rpc::prometheus::{read_metric, read_series};
-use trialnet_rpc::{Connection, MAX_BODY, RpcError};
+use trialnet_rpc::{Client, Connection, MAX_BODY, RpcError};
 use trialnet_tasks::join_all;
 use trialnet_template::Variables;
 
 use super::failure::StepFailure;
+use crate::clients;
 use crate::environment::Environment;
-use crate::network::Network;
+use crate::network::{Network, RPC_TIMEOUT};
 
 /// The interval at which a step polls each node.
 const POLL_INTERVAL: Ms = Ms(500);
@@ -47,7 +49,9 @@ pub(super) fn start_polling(
 ) -> Result<(), StepFailure> {
     let mut condition = expect.condition.clone();
     let (source, test) = match &mut condition {
-        Condition::Response(query, test) => (ValueSource::Response(query.clone()), &mut **test),
+        Condition::Response(query, test) | Condition::ServiceResponse(_, query, test) => {
+            (ValueSource::Response(query.clone()), &mut **test)
+        }
         Condition::Series(tested) => match (tested.series.clone(), tested.statistic) {
             (Series::Metric(metric), Statistic::Increase) => (ValueSource::Counters(metric), &mut tested.test),
             (Series::Metric(metric), _) => (ValueSource::Metric(metric), &mut tested.test),
@@ -64,6 +68,14 @@ pub(super) fn start_polling(
         (source, _) => source,
     };
     network.engine.record(Record::Condition { step, condition });
+    if let Condition::ServiceResponse(service, query, _) = &expect.condition {
+        let (shared, service, port) = (Arc::clone(network), service.clone(), query.request.port.clone());
+        network.spawn(async move {
+            let polls = Box::pin(poll_service(&shared, step, (&service, &port), &source, &variables));
+            tokio::select! { _ = shared.wait_for_judgment(step) => {}, () = polls => {} }
+        });
+        return Ok(());
+    }
     let nodes = match &expect.nodes {
         Some(named) => named.clone(),
         None => network.rpc.keys().cloned().collect(),
@@ -129,6 +141,45 @@ async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSou
             node: node.to_owned(),
             reading,
             took: sent.elapsed().into(),
+        });
+        sleep_until(sent + POLL_INTERVAL.duration()).await;
+    }
+}
+
+/// Polls a named port through a Kubernetes Service. Returns only after it has recorded the failure of the step.
+async fn poll_service(
+    network: &Network,
+    step: usize,
+    (service, port): (&KubeService, &str),
+    source: &ValueSource,
+    variables: &Variables,
+) {
+    let fail = |code, error: &dyn std::fmt::Display| {
+        let failure = StepFailure::infra(code, format!("trialnet can send a request through {service}"), error);
+        network.record_step(step, failure.into());
+    };
+    let connection = match clients::connect(network, service, port).await {
+        Ok(endpoint) => Client::default().connect(endpoint, RPC_TIMEOUT),
+        Err(error) => return fail(error.code(), &error),
+    };
+    loop {
+        let sent = Instant::now();
+        // An open connection would stay with its pod, whatever the Service's endpoints are now.
+        connection.discard_connections();
+        let reading = Box::pin(read(&connection, source, variables)).await;
+        let observed = match &reading {
+            Reading::Failed(RpcFailure::NotSent, detail) => return fail(InfraCode::InvalidRequest, detail),
+            Reading::Missing(reason) | Reading::Failed(_, reason) => reason.clone(),
+            found => abbreviate(&found.value().map(text_of).unwrap_or_default()),
+        };
+        if let Some((id, value)) = kept_id(network, step).zip(reading.value()) {
+            network.results.insert(id, json!({ "value": value }));
+        }
+        network.engine.record(Record::Attempt {
+            step,
+            took: sent.elapsed().into(),
+            reading,
+            observed,
         });
         sleep_until(sent + POLL_INTERVAL.duration()).await;
     }

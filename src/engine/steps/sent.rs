@@ -143,6 +143,7 @@ impl SentSteps {
         }
         Box::pin(prepared.add_step(plan, step, *chain, &*self.deployer, engine)).await?;
         self.deployer.prepare_sent_step(&self.runner.network.plan, plan).await?;
+        Box::pin(crate::clients::prepare(plan, &self.runner.network.ops)).await?;
         faults.calibrate_clocks(plan).await
     }
 

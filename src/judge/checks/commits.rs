@@ -96,8 +96,17 @@ impl Commits {
         let due_height = tx
             .height
             .saturating_add(MIN_BLOCKS.max(view.nodes.chain_nodes().len() as u64));
-        if let Some(node) = view.nodes.id_of(&tx.node)
-            && was_disturbed(view, node, tx, due_height)
+        // Behind a Service, any node may have accepted it.
+        let mut senders = plan.steps.iter().map(|step| &step.action);
+        let is_anywhere =
+            senders.any(|step| matches!(step, Action::Load(load) if load.id == id && load.service.is_some()));
+        let holders = match is_anywhere {
+            true => view.nodes.ids_of(&Vec::from_iter(plan.target_names().cloned())),
+            false => view.nodes.ids_of(std::slice::from_ref(&tx.node)),
+        };
+        if holders
+            .into_iter()
+            .any(|node| was_disturbed(view, node, tx, due_height))
         {
             return Debt::Fault;
         }

@@ -216,6 +216,8 @@ fn check_load_rate(view: &View, step: usize, load: &Load, sent: u64) -> Option<D
     // A fault that blocks a node's RPC also holds up the requests to it.
     let mut nodes = load.nodes.iter().filter_map(|name| view.nodes.id_of(name));
     let blocked = nodes.any(|node| view.faults.was_rpc_blocked(node, began));
+    // Behind a Service, so does a fault on any other node, or on a port.
+    let blocked = blocked || load.service.is_some() && view.faults.were_clients_held_up(began);
     if blocked || sent as f64 >= requested / 2.0 {
         return None;
     }

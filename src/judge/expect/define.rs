@@ -16,6 +16,9 @@ pub(crate) fn define(condition: &Condition) -> (FindingCode, String) {
         Condition::Recovery { of } => (FindingCode::ExpectRecovery, format!("recovery from \"{of}\"")),
         Condition::Log(pattern) => (FindingCode::ExpectLog, format!("a log line with \"{pattern}\"")),
         Condition::Response(query, test) => (FindingCode::ExpectRpc, format!("{query} {test}")),
+        Condition::ServiceResponse(service, query, test) => {
+            (FindingCode::ExpectRpc, format!("{query} {test} through {service}"))
+        }
         Condition::Series(condition) => (series::finding_code(condition), condition.to_string()),
         Condition::Tx { of } => (
             FindingCode::ExpectTx,

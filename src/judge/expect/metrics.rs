@@ -129,6 +129,7 @@ impl<'a> Comparison<'a> {
             | Condition::Log(_)
             | Condition::Series(_)
             | Condition::Response(..)
+            | Condition::ServiceResponse(..)
             | Condition::Tx { .. }
             | Condition::Evidence { .. }
             | Condition::Load { .. }

@@ -104,6 +104,28 @@ fn only_a_timely_fault_on_the_accepting_node_waives_the_debt() {
 }
 
 #[test]
+fn behind_a_service_a_fault_on_any_node_may_lose_a_transaction() {
+    for (service, debt) in [(None, Debt::Overdue), (Some("rpc"), Debt::Fault)] {
+        let mut plan = load_plan();
+        let Action::Load(load) = &mut plan.steps[0].action else {
+            panic!("the first step is a load");
+        };
+        load.service = service.map(|name| trialnet_model::plan::clients::KubeService {
+            name: name.to_owned(),
+            port: None,
+        });
+        let kill = plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
+        let mut sim = Sim::up(&plan);
+        let tx = accept(&sim);
+        sim.run(200);
+        sim.kill(kill, 1);
+        sim.restart("k", 1);
+        sim.run(6000);
+        assert_eq!(sim.judge.debt("l", &tx), debt, "{service:?}");
+    }
+}
+
+#[test]
 fn a_fault_waives_no_transaction_that_is_already_overdue() {
     let mut plan = tx_plan();
     plan.invariants.max_stall = Ms::secs(30);

@@ -279,6 +279,57 @@ fn a_value_in_a_response_is_judged_like_a_metric() {
 }
 
 #[test]
+fn a_service_must_answer_but_is_not_blamed_for_the_path_to_the_cluster() {
+    let outcome = |window, read: &dyn Fn(u64) -> Option<Reading>| {
+        let service = trialnet_model::plan::clients::KubeService {
+            name: "rpc".to_owned(),
+            port: None,
+        };
+        let query = definition::query::Query {
+            request: definition::query::Request::get("rpc", "/net_info"),
+            pointer: "/peers".to_owned(),
+        };
+        let mut sim = start(
+            Condition::ServiceResponse(service, query.into(), reaches(3).into()),
+            window,
+        );
+        for round in 0..50 {
+            sim.run(400);
+            if let Some(reading) = read(round) {
+                sim.push(Record::Attempt {
+                    step: 0,
+                    took: Ms(0),
+                    reading,
+                    observed: String::new(),
+                });
+            }
+        }
+        conclude(sim)
+    };
+    let once = |cause| move |round| Some(if round == 2 { failed(cause) } else { value(3) });
+    let lost = |first| {
+        move |round| {
+            Some(if round < 2 {
+                value(first)
+            } else {
+                failed(RpcFailure::PortForward)
+            })
+        }
+    };
+    assert_eq!(outcome(FOR, &|_| Some(value(3))), "passed");
+    assert_eq!(outcome(FOR, &once(RpcFailure::Refused)), "expect/rpc");
+    assert_eq!(outcome(FOR, &once(RpcFailure::Timeout)), "expect/rpc");
+    assert_eq!(outcome(WITHIN, &|_| Some(failed(RpcFailure::Refused))), "expect/rpc");
+    assert_eq!(outcome(FOR, &once(RpcFailure::PortForward)), "passed");
+    assert_eq!(outcome(FOR, &lost(3)), "infra/port-forward");
+    assert_eq!(outcome(WITHIN, &lost(2)), "infra/port-forward");
+    assert_eq!(
+        outcome(FOR, &|round| (round < 2).then(|| value(3))),
+        "infra/port-forward"
+    );
+}
+
+#[test]
 fn never_waits_for_a_reading_from_after_the_last_step() {
     for is_violated in [false, true] {
         let query = definition::query::Query {

@@ -18,6 +18,7 @@ fn start_load(mut plan: Plan) -> Sim {
         id: "l".into(),
         checked: true,
         generation: None,
+        service: None,
         ..Load::for_blocks()
     };
     let step = plan.step(Some("l"), Action::Load(load));

@@ -103,7 +103,10 @@ impl View {
             Condition::Height(bounds) => bounds.at_most.is_none(),
             // A transaction causes its own block, but not those that make it final.
             Condition::Tx { .. } => self.chain.finality_depth() > 0 || self.run.plan().network.reports_finalized(),
-            Condition::Response(..) | Condition::Version { .. } | Condition::Restarts(_) => false,
+            Condition::Response(..)
+            | Condition::ServiceResponse(..)
+            | Condition::Version { .. }
+            | Condition::Restarts(_) => false,
             _ => true,
         }
     }

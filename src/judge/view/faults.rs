@@ -273,6 +273,14 @@ impl Faults {
         })
     }
 
+    /// Whether a fault may have held up the clients of any node at some time after `since`.
+    pub(crate) fn were_clients_held_up(&self, since: Ms) -> bool {
+        self.tracks.iter().any(|tracked| {
+            let overlaps = tracked.planned.is_some() && tracked.revert_verified.is_none_or(|at| at >= since);
+            overlaps && (tracked.impact.explains_rpc_failure() || tracked.impact.acts_on_clients())
+        })
+    }
+
     /// Whether a verified fault has kept all of the node's processes stopped or paused since `since`.
     pub(crate) fn is_stopped_since(&self, quorum: &Quorum, node: NodeId, since: Ms) -> bool {
         quorum.safety().set.iter().any(|fault| {

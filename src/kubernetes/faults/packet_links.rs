@@ -12,6 +12,7 @@ use trialnet_agent::node_agent::protocol::{AgentRequest, ConnectionReport, OpenC
 use trialnet_engine::backend::unsupported;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
+use trialnet_model::fault::port::PortShape;
 use trialnet_model::{Ms, NodeName};
 use trialnet_tasks::try_join_all;
 
@@ -50,6 +51,11 @@ pub(crate) async fn set_packet_rules(
 }
 
 impl NodeAgents {
+    /// Makes the node agents apply exactly these faults on ports, by node and port number.
+    pub(crate) async fn set_ports(&self, shapes: BTreeMap<(NodeName, u16), PortShape>) -> Result<(), InfraError> {
+        self.update(|desired| desired.ports = shapes).await
+    }
+
     /// Sends a request to the node agent that is responsible for a node's pod. `request` builds it from the pod's UID.
     async fn request_about<T: DeserializeOwned>(
         &self,

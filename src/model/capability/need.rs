@@ -76,6 +76,10 @@ needs! {
         "let trialnet create the objects with `deploy`";
     STABLE_ADDRESSES: OwnNamespace, "create the Services through which other pods reach the nodes",
         "remove this key, or let trialnet create the objects with `deploy`";
+    SERVICE: Pod, "send requests through a Kubernetes Service",
+        "select the nodes with `nodes` instead";
+    CLIENT_POD: OwnNamespace, "run a client beside the nodes",
+        "remove this key, or let trialnet create the objects with `deploy`";
     LOOPBACK: Linux, "use additional loopback addresses",
         "use a Linux host";
     FUSE: Linux, "mount a FUSE file system for one node",

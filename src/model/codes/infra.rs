@@ -340,7 +340,8 @@ infra_codes! {
         "The API server rejects a field's value, or its version does not support the field. `trialnet render` shows \
          the objects.";
     ObjectMissing = "infra/object-missing", "an object no longer exists, or the cluster does not support its kind",
-        "The object was deleted externally, or the API server is too old.";
+        "The object was deleted externally, or the API server is too old. For a step with `service`, the namespace \
+         has no such Service, or the Service has no port for the request.";
     ObjectConflict = "infra/object-conflict", "an object was modified concurrently",
         "Each of trialnet's updates conflicted with another. A controller is probably modifying the same object.";
     EvictionRefused = "infra/eviction-refused", "a disruption budget blocked a pod eviction",

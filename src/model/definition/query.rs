@@ -368,6 +368,13 @@ impl Queries {
         self.client.is_some() || self.polled().any(is_to_rpc)
     }
 
+    /// Returns whether a query that the observer polls runs a command in the node.
+    #[must_use]
+    pub fn polls_with_commands(&self) -> bool {
+        let mut requests = self.polled().flat_map(|(_, query)| query.request.sequence());
+        requests.any(Request::is_command)
+    }
+
     /// Returns whether trialnet signs Ethereum transactions itself: with an Ethereum client and without `send_tx`.
     #[must_use]
     pub const fn signs_ethereum_txs(&self) -> bool {

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::fault::clock::ClockSkew;
 use crate::fault::disk::DiskFault;
 use crate::fault::dns::DnsFault;
+use crate::fault::port::PortShape;
 use crate::plan::upgrade::Proposal;
 use crate::{Ms, NodeName};
 
@@ -17,6 +18,8 @@ pub enum Disruption {
     Process(ProcessAction),
     /// Impairs the traffic on these links.
     Link(LinkSet, Impairment),
+    /// Cuts or delays the connections of clients to the port with this name on each target.
+    Port(String, PortShape),
     /// Runs a stressor in each container of the targets.
     Stress {
         /// The number of busy threads, from 0 to 64.

@@ -257,6 +257,12 @@ impl Impact {
         on_links.max(on_disk)
     }
 
+    /// Returns whether the fault cuts or delays a port for the targets' clients. The chain is not affected.
+    #[must_use]
+    pub const fn acts_on_clients(&self) -> bool {
+        self.environment.has_faulty_port
+    }
+
     /// Returns whether the fault changes the responses to the targets' DNS queries.
     #[must_use]
     pub const fn acts_on_dns(&self) -> bool {
@@ -337,6 +343,7 @@ impl Disruption {
             Self::Process(action) => return process_impact(*action),
             Self::KubeNode(action) => return kube_node_impact(*action),
             Self::Link(links, impairment) => impact.links = Some(LinkEffect::new(links, *impairment)),
+            Self::Port(..) => impact.environment.has_faulty_port = true,
             Self::Stress { cpu, .. } => impact.environment.has_busy_cpu = *cpu > 0,
             Self::Clock(_) => {
                 impact.environment.has_skewed_clock = true;

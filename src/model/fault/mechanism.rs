@@ -81,6 +81,13 @@ impl Disruption {
                 Mechanism::RateLimit,
                 "the throughput between nodes is measured while data is sent at several times the rate limit",
             ),
+            Self::Port(..) => (
+                Mechanism::Portable(
+                    "a proxy in front of the port, for clients on the host; packet rules of the node agent, for \
+                     clients in a cluster",
+                ),
+                "the first round trip of a new connection is timed on each path that clients take",
+            ),
             Self::Stress { .. } => (
                 Mechanism::Stressor,
                 "a probe reads the thread states, CPU time and memory use of the process that causes the stress",

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::clients::KubeService;
 use crate::record::Query;
 use crate::record::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
 use crate::record::reading::Predicate;
@@ -40,7 +41,8 @@ impl Expect {
     /// Returns whether later templates can read the tested value, if the step has an ID.
     #[must_use]
     pub fn keeps_value(&self) -> bool {
-        matches!(self.condition, Condition::Response(..)) && self.window != Window::Never
+        matches!(self.condition, Condition::Response(..) | Condition::ServiceResponse(..))
+            && self.window != Window::Never
     }
 
     /// Returns the nodes on which the judge evaluates the expectation.
@@ -53,6 +55,7 @@ impl Expect {
                 | Condition::Recovery { .. }
                 | Condition::Evidence { .. }
                 | Condition::Packet { .. }
+                | Condition::ServiceResponse(..)
                 | Condition::Load { .. },
                 _,
             )
@@ -121,6 +124,8 @@ pub enum Condition {
     Log(LogPattern),
     /// A part of the response to a request that the engine sends to each node.
     Response(Box<definition::query::Query>, Box<Predicate>),
+    /// A part of the response to a request that the engine sends through a Kubernetes Service.
+    ServiceResponse(KubeService, Box<definition::query::Query>, Box<Predicate>),
     /// Restarts of the node's process that no step caused.
     Restarts(Bounds),
     /// The number of blocks that the node has abandoned in its deepest reorganization so far.
@@ -167,7 +172,8 @@ impl Condition {
             | Self::Finality(_)
             | Self::Series(_)
             | Self::Tx { .. }
-            | Self::Response(..) => true,
+            | Self::Response(..)
+            | Self::ServiceResponse(..) => true,
             // These have their own rules for faults.
             Self::Halt { .. } | Self::Recovery { .. } | Self::Load { .. } => false,
             // These wait for an event, which may well be a consequence of the revert.

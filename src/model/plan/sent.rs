@@ -18,6 +18,9 @@ pub struct Preparation {
     pub expects_sent_steps: bool,
     /// The nodes that run on the FUSE file system for disk faults.
     pub disks: BTreeSet<NodeName>,
+    /// The nodes whose ports may get a fault.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ports: BTreeSet<NodeName>,
     /// The nodes that each get a cluster node of their own.
     pub kube_nodes: BTreeSet<NodeName>,
     /// The nodes that may become validators.

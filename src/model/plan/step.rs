@@ -250,8 +250,11 @@ pub struct Load {
     /// The source of the transactions if they are generated; `None` for the chain's one kind of valid transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generation: Option<crate::plan::inputs::Generation>,
-    /// The nodes to which the transactions are sent, round-robin.
+    /// The nodes to which the transactions are sent, round-robin. With `service`, those that are asked for the results.
     pub nodes: Vec<NodeName>,
+    /// The Kubernetes Service through which the transactions are sent, so that any node may accept one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<crate::plan::clients::KubeService>,
 }
 
 /// A period in which a load has a constant rate.
@@ -319,6 +322,7 @@ impl Load {
             call: None,
             checked: false,
             generation: None,
+            service: None,
             nodes: Vec::new(),
         }
     }

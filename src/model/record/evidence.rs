@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::fault::clock::format_offset;
 use crate::fault::disk::{DiskOperation, DiskSample};
 use crate::fault::dns::DnsResult;
+use crate::fault::port::PortSample;
 use crate::record::RpcFailure;
 use crate::record::process::{ExecutionState, KubeNodeEvidence, Replacement, StressUsage};
 use crate::{Ms, NodeName, Stress, count, format_rate, format_size};
@@ -88,6 +89,12 @@ pub enum Evidence {
         node: NodeName,
         name: String,
         result: DnsResult,
+    },
+    /// A probe connected to the node's `port` as a client.
+    Port {
+        node: NodeName,
+        port: String,
+        sample: PortSample,
     },
     /// Of `packets` datagrams that a probe sent, `affected` had the `anomaly`.
     Anomaly {
@@ -263,6 +270,7 @@ impl fmt::Display for Evidence {
                 }
             }
             Self::DiscardedWrites { node } => write!(f, "{node} kept a synced write and lost an unsynced one"),
+            Self::Port { node, port, sample } => write!(f, "at port {port} of {node}, {sample}"),
             Self::Dns { node, name, result } => write!(f, "{node} gets {result} for {name}"),
             Self::Anomaly {
                 anomaly,

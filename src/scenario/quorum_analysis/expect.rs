@@ -103,6 +103,7 @@ impl<'a> Analyzer<'a> {
             | Condition::Validators { .. }
             | Condition::Log(_)
             | Condition::Response(..)
+            | Condition::ServiceResponse(..)
             | Condition::Restarts(_)
             | Condition::Reorg(_)
             | Condition::Packet { .. }

@@ -237,6 +237,9 @@ tables! {
         /// Expects each node to answer with an error that contains this text, such as "is not available", instead of a
         /// value. A template.
         fails: String,
+        /// Sends the request through this Kubernetes Service, from a pod, instead of to each node: "NAME", or
+        /// "NAME:PORT" with the name or number of the Service's port. A request without a response fails the test.
+        service: String,
         ..query: QueryKeys,
         ..test: TestKeys,
     }

@@ -355,6 +355,9 @@ tables! {
         /// Nodes that receive the transactions, round-robin. Default: all nodes that are started and have no active
         /// fault when the load begins.
         nodes: Selectors,
+        /// Sends the transactions through this Kubernetes Service, from a pod, instead of to `nodes`: "NAME", or
+        /// "NAME:PORT" with the name or number of the Service's port.
+        service: String,
     }
 
     /// A rate that rises in stages. The load ends after the first stage of which the chain commits less than 90 %, and

@@ -34,6 +34,14 @@ pub(super) fn check(
             format!("`{node}` has already opened its files without the FUSE file system that this fault needs");
         return Err(lacks_resource(message, PreparedResource::Disks, node));
     }
+    if let Some(node) = extended
+        .port_fault_nodes()
+        .difference(&running.port_fault_nodes())
+        .next()
+    {
+        let message = format!("the clients of `{node}` already have addresses that bypass this fault");
+        return Err(lacks_resource(message, PreparedResource::Ports, node));
+    }
     if let Some(node) = extended.dedicated_nodes().difference(&running.dedicated_nodes()).next() {
         let message = format!("the pod of `{node}` was scheduled without a cluster node of its own");
         return Err(lacks_resource(message, PreparedResource::KubeNodes, node));

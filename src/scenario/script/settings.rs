@@ -19,6 +19,8 @@ trialnet_model::keywords! {
         Twins = "twins",
         /// The FUSE file system for disk faults.
         Disks = "disks",
+        /// The proxies for faults on ports.
+        Ports = "ports",
         /// A cluster node of the node's own.
         KubeNodes = "cluster_nodes",
         /// The key of a validator, on a chain whose other nodes have none.
@@ -59,6 +61,7 @@ impl Settings {
             settings.add_prepared(plan, PreparedResource::Twins, twins);
             settings.add_prepared(plan, PreparedResource::Validators, plan.future_sealers());
             settings.add_prepared(plan, PreparedResource::Disks, plan.fuse_nodes());
+            settings.add_prepared(plan, PreparedResource::Ports, plan.port_fault_nodes());
             settings.add_prepared(plan, PreparedResource::KubeNodes, plan.dedicated_nodes());
         }
         (settings, steps)

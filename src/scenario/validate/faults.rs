@@ -22,6 +22,7 @@ mod packet_anomalies;
 pub(crate) mod packet_loss;
 pub(crate) mod partition;
 mod pause;
+mod port;
 mod power_loss;
 mod restart;
 mod service_links;

@@ -7,6 +7,7 @@ pub(crate) mod expect;
 pub(crate) mod fault;
 pub(crate) mod generated;
 pub(crate) mod keys;
+pub(crate) mod kube_service;
 mod latency;
 mod membership;
 mod messages;

@@ -29,6 +29,7 @@ fn load() -> Load {
     Load {
         checked: false,
         generation: None,
+        service: None,
         id: "load".into(),
         rate: 10.0,
         ramp: Vec::new(),

@@ -54,6 +54,7 @@ fn load(checked: bool) -> (&'static str, Action) {
     let load = Load {
         checked,
         generation: None,
+        service: None,
         id: "l".to_owned(),
         rate: 20.0,
         ramp: Vec::new(),

@@ -10,6 +10,7 @@ fn load() -> Action {
     Action::Load(Load {
         checked: false,
         generation: None,
+        service: None,
         id: "l".to_owned(),
         rate: 400.0,
         ramp: Vec::new(),

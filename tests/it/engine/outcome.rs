@@ -8,6 +8,7 @@ async fn run_known_failure(defect: Option<NodeDefect>) -> EndedRun {
     let load = Load {
         checked: true,
         generation: None,
+        service: None,
         id: "l".to_owned(),
         rate: 20.0,
         ramp: Vec::new(),

@@ -150,6 +150,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
         let load = Action::Load(Load {
             checked: false,
             generation: None,
+            service: None,
             id: "load".to_owned(),
             rate: 50.0,
             ramp: Vec::new(),

@@ -122,6 +122,7 @@ async fn load_is_sent_through_the_chain_and_must_be_committed() {
     let load = Action::Load(Load {
         checked: false,
         generation: None,
+        service: None,
         id: "load".to_owned(),
         rate: 10.0,
         ramp: Vec::new(),

@@ -5,14 +5,16 @@ use std::net::Ipv4Addr;
 
 use itertools::Itertools as _;
 use trialnet_agent::node_agent::protocol::{
-    AnomalyRule, CpuStressor, DelayRule, DiskRule, EgressLimit, LossRule, Rules,
+    AnomalyRule, CpuStressor, DelayRule, DiskRule, EgressLimit, LossRule, PortRule, Rules,
 };
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::dns::DnsFault;
 use trialnet_model::fault::link::{LinkShape, PacketShape};
+use trialnet_model::fault::port::PortShape;
 use trialnet_model::{NodeName, PacketAnomaly, Stress};
 
 use crate::api::watch::{self, NamespaceView};
+use crate::objects::observer;
 
 /// A Service's pod selector and cluster IP. Clients of the Service see that IP as the source of its pods' replies.
 pub(super) type ServiceAddress = (BTreeMap<String, String>, Ipv4Addr);
@@ -45,6 +47,8 @@ pub(crate) struct DesiredState {
     pub(crate) packets: Vec<PacketShape>,
     /// The links whose packets the node agents delay, in both directions.
     pub(crate) delayed: Vec<LinkShape>,
+    /// The faults on ports, by node and port number.
+    pub(crate) ports: BTreeMap<(NodeName, u16), PortShape>,
     pub(super) dns: BTreeMap<NodeName, DnsFault>,
     pub(super) disks: BTreeMap<NodeName, DiskRule>,
     /// The containers that were running when each node was paused. Containers that start later are not paused.
@@ -57,6 +61,7 @@ impl DesiredState {
     pub(super) fn is_empty(&self) -> bool {
         self.packets.is_empty()
             && self.delayed.is_empty()
+            && self.ports.is_empty()
             && self.paused.is_empty()
             && self.stressors.is_empty()
             && self.dns.is_empty()
@@ -71,6 +76,22 @@ impl DesiredState {
     ) -> Result<BTreeMap<String, PlacedRules>, InfraError> {
         let mut rules = packet_rules(view, services, &self.packets)?;
         add_delays(view, services, &self.delayed, &mut rules)?;
+        // The in-cluster observer's polls are trialnet's own.
+        let except = view
+            .pod_of(observer::NAME)
+            .and_then(|pod| pod.ip.as_ref()?.parse().ok());
+        for (&(ref node, port), &shape) in &self.ports {
+            if let Some(&ip) = addresses(view, &[], node)?.first()
+                && let Some(rules) = rules_of(&mut rules, view, node)
+            {
+                rules.ports.push(PortRule {
+                    ip,
+                    port,
+                    shape,
+                    except,
+                });
+            }
+        }
         for node in self.dns.keys().chain(self.disks.keys()) {
             if let Some(rules) = rules_of(&mut rules, view, node) {
                 (rules.dns, rules.disk) = (self.dns.get(node).cloned(), self.disks.get(node).cloned());

@@ -235,6 +235,7 @@ pub(super) struct Environment {
     pub(super) has_busy_cpu: bool,
     pub(super) has_skewed_clock: bool,
     pub(super) has_faulty_dns: bool,
+    pub(super) has_faulty_port: bool,
 }
 
 impl Environment {
@@ -243,6 +244,7 @@ impl Environment {
             has_busy_cpu: self.has_busy_cpu || other.has_busy_cpu,
             has_skewed_clock: self.has_skewed_clock || other.has_skewed_clock,
             has_faulty_dns: self.has_faulty_dns || other.has_faulty_dns,
+            has_faulty_port: self.has_faulty_port || other.has_faulty_port,
         }
     }
 }

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::fault::port::PortShape;
+
+use super::port;
 use super::prelude::*;
 use crate::diag::{Span, did_you_mean, list};
 use crate::raw::{self, LinkLatency, Named};
@@ -18,6 +21,9 @@ tables! {
         regions: Named<Selectors>,
         /// Maximum random deviation from the latency (uniform, ±). Cannot exceed the latency.
         jitter: Ms,
+        /// The name of a port, such as "rpc". Only this port of `nodes` is then slow, for its clients; peers notice
+        /// nothing.
+        port: String,
     }
 }
 
@@ -31,10 +37,26 @@ inventory::submit!(FaultType {
 impl FaultTable for Delay {
     fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         let latency = self.latency.as_ref()?;
+        if let (Some(_), Some(regions)) = (&self.port, &self.regions) {
+            let message = "`regions` cannot be combined with `port`";
+            let help = "remove one of them; `port` delays the clients of `nodes`";
+            return out.reject(code::NO_EFFECT, &regions.key, message, "conflicting key", help);
+        }
         match (&latency.value, &self.regions) {
             (LinkLatency::Uniform(time), None) => {
                 let time = out.duration_in_range(&latency.with(*time), Ms(1), MAX_LATENCY);
                 let jitter = time.and_then(|time| self.jitter(time, out));
+                if let Some(name) = &self.port {
+                    let (latency, jitter) = time.zip(jitter)?;
+                    let shape = PortShape {
+                        cut: false,
+                        latency,
+                        jitter,
+                    };
+                    let delayed = format!("port {name} of {{targets}}");
+                    let description = describe(latency, latency, jitter).replace("{links}", &delayed);
+                    return port::lower(step, name, shape, description, out);
+                }
                 let delay = time
                     .zip(jitter)
                     .map(|(time, jitter)| move |links| lower(links, time, jitter));
@@ -59,6 +81,10 @@ impl FaultTable for Delay {
                 reject(&latency.at, "a `latency` table requires `regions`", help, out)
             }
         }
+    }
+
+    fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
+        port::check_signers(step, self.port.as_ref(), fault, out);
     }
 }
 

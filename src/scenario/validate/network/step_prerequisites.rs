@@ -65,6 +65,10 @@ pub(super) fn prepare_for_sent_steps(net: &mut CheckedNetwork, keys: &raw::Prepa
             .names(&select(&keys.disks, &[need::FUSE, need::MOUNT], out))
             .into_iter()
             .collect(),
+        ports: net
+            .names(&select(&keys.ports, &[need::LOOPBACK, need::CLIENT_POD], out))
+            .into_iter()
+            .collect(),
         kube_nodes: net
             .names(&select(&keys.cluster_nodes, &[need::CLUSTER_NODE], out))
             .into_iter()

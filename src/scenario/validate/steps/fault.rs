@@ -418,6 +418,7 @@ const fn leader_restriction(disruption: &Disruption) -> Option<(&'static str, &'
     let reason = "its targets must be known before the run";
     match disruption {
         Disruption::Stress { .. } => Some((code::STRESS, reason)),
+        Disruption::Port(..) => Some((code::PICK, reason)),
         Disruption::Twin { .. } => Some((code::TWIN, reason)),
         Disruption::Volume(VolumeCondition::Fill(_)) => Some((code::DISK_FILL, reason)),
         Disruption::Volume(VolumeCondition::ReadOnly) => Some((code::DISK_READ_ONLY, reason)),

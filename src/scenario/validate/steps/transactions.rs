@@ -209,7 +209,23 @@ fn validate_common_load(
             help,
         );
     }
+    let service = match &raw.service {
+        Some(service) => {
+            // The clients of a checked or a generated load must know which node has answered.
+            let generated = raw
+                .generate
+                .key_span()
+                .or(raw.replay.key_span())
+                .filter(|_| is_generated(raw));
+            let conflicts = [raw.nodes.key_span(), checked.map(|checked| &checked.key), generated];
+            Some(super::kube_service::validate_kube_service(
+                ctx.net, service, &conflicts, out,
+            )?)
+        }
+        None => None,
+    };
     Some(Load {
+        service,
         checked: checked.is_some(),
         generation: match is_generated(raw) {
             true => Some(validate_generation(ctx, raw, key, out)?),

@@ -12,6 +12,7 @@ use crate::validate::chain::query::{RequestScope, validate_metric, validate_quer
 use crate::validate::network::services::common_layout;
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
+use crate::validate::steps::kube_service::validate_kube_service;
 use crate::validate::steps::timeline::Timeline;
 use crate::validate::steps::transactions::validate_fails;
 use crate::validate::template::check_template;
@@ -45,8 +46,15 @@ pub(super) fn expect_rpc(
 ) -> Option<Expect> {
     let mut selectors = raw.test.nodes.iter().flat_map(|selectors| selectors.iter());
     let is_on_nodes = selectors.all(|name| ctx.plan.service(name).is_none()) && !ctx.plan.network.nodes.is_empty();
+    let service = match &raw.service {
+        Some(service) => {
+            let conflicts = [raw.test.nodes.key_span(), raw.test.same.key_span()];
+            Some(validate_kube_service(ctx.net, service, &conflicts, out)?)
+        }
+        None => None,
+    };
     let mut variables = ctx.step_variables(None)?;
-    if is_on_nodes {
+    if is_on_nodes && service.is_none() {
         variables = variables.with_node(&ctx.plan.network.nodes[0].name);
     }
     let layout = common_layout(ctx.net, raw.test.nodes.as_ref())?;
@@ -70,7 +78,19 @@ pub(super) fn expect_rpc(
         check_template(&fails.at, ctx.step_variables(None)?.render(fails), out)?;
         test.fails = Some(validate_fails(fails, out)?);
     }
-    let condition = query.map(|query| Condition::Response(query.into(), test.clone().into()));
+    if let (Some(service), Some(query)) = (&raw.service, &query)
+        && query.request.sequence().any(|request| request.is_command())
+    {
+        let (message, help) = (
+            "a command cannot go through a Service",
+            "use `nodes`, or send a request",
+        );
+        return out.reject(code::NO_EFFECT, &service.key, message, "needs a request", help);
+    }
+    let condition = query.map(|query| match service {
+        Some(service) => Condition::ServiceResponse(service, query.into(), test.clone().into()),
+        None => Condition::Response(query.into(), test.clone().into()),
+    });
     let expect = expect_on_nodes(ctx, timeline, condition, &raw.test.nodes, &raw.test.window, out)?;
     check_test(ctx, &expect, &test, out).map(|()| expect)
 }

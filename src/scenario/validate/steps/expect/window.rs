@@ -52,7 +52,10 @@ pub(super) fn expect_on_nodes(
 fn needs_running_nodes(condition: &Condition) -> bool {
     match condition.builtin_series() {
         Some(series) => series != BuiltinSeries::DataSize && !series.is_participation(),
-        None => !matches!(condition, Condition::Log(_) | Condition::Restarts(_)),
+        None => !matches!(
+            condition,
+            Condition::Log(_) | Condition::Restarts(_) | Condition::ServiceResponse(..)
+        ),
     }
 }
 
