@@ -49,7 +49,10 @@ impl Chain for ProofOfStake {
         };
         let components = components.iter().map(|name| ((*name).to_owned(), executable.clone()));
         let parts: Vec<_> = number.split('.').map(|part| part.parse::<u16>().ok()).collect();
-        if !matches!(parts[..], [Some(1), Some(_), Some(_)]) {
+        if !matches!(
+            (client, &parts[..]),
+            (_, [Some(1), Some(_), Some(_)]) | ("lodestar", [Some(2), Some(_), Some(_)])
+        ) {
             return None;
         }
         Some(Version {

@@ -16,6 +16,7 @@ mod concurrent;
 mod containers;
 mod created_cluster;
 mod deployed;
+mod ethereum;
 mod every_fault;
 mod existing_cluster;
 mod explore;
