@@ -33,8 +33,9 @@ pub async fn try_disk_faults(exe: &Path) -> Result<(), InfraError> {
 /// `infra/unsupported`, with the remedy, as in a run.
 #[cfg(target_os = "linux")]
 pub async fn try_clock_skew(exe: &Path) -> Result<(), InfraError> {
-    let exe = exe.to_owned();
-    crate::blocking(move || trialnet_agent::process::clock::try_on_child(&exe)).await?
+    let mut runner = std::process::Command::new(exe);
+    runner.arg(trialnet_agent::runner::SUBCOMMAND);
+    crate::blocking(move || trialnet_agent::process::clock::try_on_child(&mut runner)).await?
 }
 
 /// Fails, because disk faults need Linux.

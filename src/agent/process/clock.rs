@@ -9,7 +9,6 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -214,17 +213,12 @@ pub(crate) fn set_skew(pid: u32, skew: ClockSkew, is_paused: bool) -> io::Result
     written
 }
 
-/// Skews the clock of an idle child process that runs `exe`, trialnet's executable.
+/// Starts `command`, which must wait for its standard input, skews the clock of its process, and kills it.
 ///
 /// # Errors
 /// `infra/unsupported` if this host does not allow that.
-pub fn try_on_child(exe: &Path) -> Result<(), InfraError> {
-    let mut command = Command::new(exe);
-    // The runner waits for a task on its standard input.
-    command
-        .arg(crate::runner::SUBCOMMAND)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped());
+pub fn try_on_child(command: &mut Command) -> Result<(), InfraError> {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command
         .spawn()
         .context(InfraCode::StartFailed, "cannot start a process")?;

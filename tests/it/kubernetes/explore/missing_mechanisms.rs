@@ -37,7 +37,7 @@ async fn doctor_and_explore_try_the_faults_in_the_cluster() {
     assert!(text.contains("ok packet loss available"), "{text}");
     assert!(text.contains("FAILED drain and cordon"), "{text}");
 
-    let (_, text) = run(&["explore", "--for", "1ms"], "");
+    let (_, text) = run(&["explore", "--for", "1s"], "");
     assert!(text.contains("leaving out drain and cordon"), "{text}");
     assert!(text.contains("leaving out node failures"), "{text}");
     assert!(!text.contains("leaving out packet loss"), "{text}");

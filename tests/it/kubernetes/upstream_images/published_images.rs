@@ -108,7 +108,7 @@ groups.validator = {{ count = 2, power = [10, 1] }}
 [versions.new]
 image = "{new_name}"
 [[steps]]
-run = {{ nodes = "validator-0", command = "wasmd help" }}
+run = {{ node = "validator-0", command = "wasmd help" }}
 [[steps]]
 upgrade = {{ to = "new", plan = "v0.60" }}
 [[steps]]
