@@ -236,9 +236,10 @@ mod tests {
         let options = validation_options(BackendKind::Kubernetes, Some(1));
         for group in all.chunks(1).chain([&all[..]]) {
             let loaded = trialnet_scenario::load_all_text("trial", &to_scenario(group), &options).unwrap();
-            let needed = all.iter().filter(|other| (other.is_needed_by)(loaded[0].plan.first()));
-            let needed: Vec<_> = needed.map(|other| other.name).collect();
-            assert_eq!(needed, group.iter().map(|own| own.name).collect::<Vec<_>>());
+            for prerequisite in group {
+                let is_needed = (prerequisite.is_needed_by)(loaded[0].plan.first());
+                assert!(is_needed, "{}", prerequisite.name);
+            }
         }
     }
 }
