@@ -21,7 +21,8 @@ pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Optio
     let Some(requests) = planned
         .queries()
         .map(|queries| &queries.init)
-        .filter(|init| !init.is_empty())
+        // Pods that make their own genesis also set up their own chain.
+        .filter(|init| !init.is_empty() && !network.plan.has_own_genesis())
     else {
         return Ok(0);
     };

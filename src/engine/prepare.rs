@@ -481,7 +481,7 @@ pub(crate) const fn tested_query(step: &Step) -> Option<Query> {
 
 /// Returns the node names by validator address, in upper-case hex.
 pub(crate) fn validators(plan: &Plan, chain: &dyn Chain, keys: &ExternalKeys) -> BTreeMap<String, NodeName> {
-    if !plan.network.knows_keys() {
+    if !plan.can_identify_validators() {
         return BTreeMap::new();
     }
     let named = |node: &trialnet_model::Node| {

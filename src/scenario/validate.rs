@@ -32,7 +32,7 @@ use self::chain::validate_chain;
 use self::chaos::validate_chaos;
 use self::completeness::check_complete;
 use self::format::{is_newer_format, report_other_format};
-use self::network::deploy::check_deploy_templates;
+use self::network::deploy::{check_deploy_templates, detect_own_genesis};
 use self::network::services::{service_tables, validate_service_start};
 use self::network::shared_keys::check_shared_keys_stay;
 use self::network::validate_network;
@@ -98,7 +98,8 @@ fn check_scenario(raw: &raw::Scenario, networks: Networks, seed: u64, out: &mut 
         return CheckedScenario::default();
     }
     let chain = raw.network.as_ref().and_then(|network| validate_chain(network, out));
-    let net = validate_network(raw, chain.as_ref(), networks, seed, out);
+    let mut net = validate_network(raw, chain.as_ref(), networks, seed, out);
+    detect_own_genesis(&mut net, raw, out);
     let settings = validate_settings(&net, raw, out);
 
     let known_errors = out.error_count();

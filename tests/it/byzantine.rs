@@ -738,6 +738,7 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("expect/latency", "tests/it/engine/load.rs", "every_commit_is_counted_and_a_halt_shows_in_the_latency"),
     ("expect/throughput", "src/judge/tests/load_goals.rs", "throughput_is_compared_with_a_rate_or_a_baseline"),
     ("expect/max-unavailable", "src/judge/tests/rollouts.rs", "a_rollout_beyond_its_limit_fails_and_names_the_nodes"),
+    ("deploy/no-volume", "src/judge/tests/rollouts.rs", "a_pod_without_a_volume_ends_the_run_if_a_step_removes_it"),
     ("expect/resource", "tests/it/kubernetes/deployed.rs", "a_wrong_field_fails_its_step"),
     ("expect/rollout", "tests/it/kubernetes/deployed.rs", "a_rollout_that_does_not_happen_fails_its_step"),
     ("expect/metric", "src/judge/tests/readings.rs", "one_node_decides_each_window"),

@@ -18,7 +18,10 @@ fn scenario(action: &str, kind: NodeKind, has_clusters: bool, has_networks: bool
     }
     network += match kind {
         NodeKind::Own(_) => "groups.validator.resources.memory_limit = '512Mi'\n",
-        NodeKind::DeployedPod => "groups.validator.selector = 'app=node'\ngroups.validator.deploy.chart = 'a/b'\n",
+        NodeKind::DeployedPod => {
+            "groups.validator.selector = 'app=node'\n\
+             groups.validator.deploy = { chart = 'a/b', values.nodes = '{{ group.nodes }}' }\n"
+        }
         NodeKind::AttachedPod => "attach = { namespace = 'chain', selector = 'app=node' }\n",
     };
     if has_clusters {

@@ -1,5 +1,6 @@
 //! Files as users save them, limits of input, and input that must not be skipped.
 
+mod charts;
 mod genesis;
 mod limits;
 mod mutations;

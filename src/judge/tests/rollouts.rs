@@ -121,3 +121,37 @@ fn a_rollout_of_a_version_changes_the_version_of_its_nodes() {
         ["2", "2", "2", "1"]
     );
 }
+
+fn record_no_volume(sim: &mut Sim, node: usize) {
+    sim.push(Record::NoVolume {
+        node: names(&[node]).remove(0),
+        pod: "node-0".to_owned(),
+    });
+}
+
+#[test]
+fn a_pod_without_a_volume_ends_the_run_if_a_step_removes_it() {
+    let (mut rollout, step) = rollout_plan(1);
+    rollout.steps[step].change = Some(StepChange {
+        change: Change::Apply(Vec::new()),
+        group: None,
+        expect_version: None,
+        within: Ms::secs(10),
+    });
+    let mut deletion = plan(7);
+    let delete = trialnet_model::ProcessAction::RemovePod(trialnet_model::Removal::Force);
+    deletion.with_fault("deleted", Disruption::Process(delete), &[0], FaultDuration::Immediate);
+    for mut plan in [rollout, deletion] {
+        let mut sim = Sim::begin(&plan);
+        record_no_volume(&mut sim, 6);
+        assert!(!sim.judge.should_stop(), "no step removes this pod");
+        record_no_volume(&mut sim, 0);
+        assert!(sim.judge.should_stop());
+        assert_finding(&sim.tear_down(), "deploy/no-volume", Class::ExpectationFailed, Some(0));
+
+        plan.network.persistence = trialnet_model::Persistence::Memory;
+        let mut sim = Sim::begin(&plan);
+        record_no_volume(&mut sim, 0);
+        assert!(!sim.judge.should_stop(), "the scenario declares the loss");
+    }
+}

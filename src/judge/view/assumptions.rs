@@ -127,7 +127,7 @@ pub(super) fn find_power_mismatch(
     reported: &BTreeMap<String, u64>,
 ) -> Option<PowerMismatch> {
     let network = &run.plan().network;
-    if !network.knows_keys() {
+    if !run.plan().can_identify_validators() {
         return compare_attached_powers(run, node, reported);
     }
     // The observer reports a key under the name of its node, so a set without such a name is another chain's.
@@ -190,7 +190,7 @@ fn may_lose_power(plan: &Plan, validator: &str) -> bool {
 /// total voting power may differ by 1%.
 fn compare_attached_powers(run: &Run, reporter: NodeId, reported: &BTreeMap<String, u64>) -> Option<PowerMismatch> {
     let network = &run.plan().network;
-    if run.plan().network_has(Capability::GeneratedFiles) || network.has_external_validators() {
+    if run.plan().uses_generated_files() || network.has_external_validators() {
         return None;
     }
     // It is unknown which node has which key, so the powers are paired by their rank.

@@ -198,7 +198,7 @@ impl View {
 
     fn on_validator_set(&mut self, node: NodeId, powers: &BTreeMap<String, u64>) {
         // If the mapping of keys to nodes is unknown, the scenario's voting powers apply.
-        if self.run.plan().network.knows_keys() {
+        if self.run.plan().can_identify_validators() {
             self.chain.update_powers(&self.run, &self.nodes, &self.quorum);
         }
         if self.has_power_mismatch || self.run.interrupted() {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::files::template_text::TemplateText;
 use crate::record::reading::Predicate;
-use crate::{Ms, NodeName, Plan, Window};
+use crate::{Capability, Ms, NodeName, Plan, Window};
 
 /// A group whose pods come from the user's manifests or Helm chart. Trialnet treats them as attached pods.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +23,10 @@ pub struct DeployedGroup {
     pub selector: String,
     /// The changes that create the group, in order.
     pub changes: Vec<Change>,
+    /// Whether the pods get neither the genesis nor keys from trialnet, and so make their own. If so, all nodes of the
+    /// network are in such groups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_own_genesis: bool,
 }
 
 /// A change of the objects in the run's namespace. In a plan, the strings are templates, except for paths and releases.
@@ -161,6 +165,25 @@ pub struct ComponentImage {
 }
 
 impl Plan {
+    /// Returns whether the nodes are deployed pods that make their own genesis and keys.
+    #[must_use]
+    pub fn has_own_genesis(&self) -> bool {
+        self.kubernetes.deployed.iter().any(|group| group.has_own_genesis)
+    }
+
+    /// Returns whether the nodes run with the genesis, keys and configuration that trialnet generates. Attached pods do
+    /// not, and neither do deployed pods that make their own.
+    #[must_use]
+    pub fn uses_generated_files(&self) -> bool {
+        self.network_has(Capability::GeneratedFiles) && !self.has_own_genesis()
+    }
+
+    /// Returns whether trialnet can tell from a consensus key which node has it.
+    #[must_use]
+    pub fn can_identify_validators(&self) -> bool {
+        self.network.knows_keys() && self.uses_generated_files()
+    }
+
     /// Returns the state of a deployed group before the first step.
     #[must_use]
     pub fn initial_state(&self, group: &DeployedGroup) -> GroupState {

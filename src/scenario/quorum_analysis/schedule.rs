@@ -1,7 +1,7 @@
 //! Estimates when the steps start and how long they take on a healthy chain.
 
 use trialnet_model::quorum::ConsensusModel;
-use trialnet_model::{Action, Capability, Condition, FaultDuration, Finality, Ms, Plan, StartCondition, Step, Window};
+use trialnet_model::{Action, Condition, FaultDuration, Finality, Ms, Plan, StartCondition, Step, Window};
 
 /// The number of block times from sending a transaction until every node has committed it.
 const TX_BLOCKS: u64 = 2;
@@ -36,9 +36,9 @@ pub fn estimate_run_length(plan: &Plan) -> Ms {
 }
 
 /// Returns whether blocks can be assumed to arrive every `block_time`. This requires a known consensus model, and
-/// nodes that trialnet configures itself (no attached pods).
+/// nodes that trialnet configures itself.
 pub(super) fn has_known_block_time(plan: &Plan) -> bool {
-    plan.network.consensus != ConsensusModel::Unknown && plan.network_has(Capability::GeneratedFiles)
+    plan.network.consensus != ConsensusModel::Unknown && plan.uses_generated_files()
 }
 
 /// Returns the estimated times of all steps.

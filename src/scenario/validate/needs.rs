@@ -1,6 +1,6 @@
 //! Rejects the features that the nodes or a defined chain cannot provide.
 
-use trialnet_model::capability::{Need, NodeKind, need};
+use trialnet_model::capability::{Capability, Need, NodeKind, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{NodeName, RpcData};
 
@@ -10,7 +10,7 @@ use crate::diag::Span;
 use crate::raw;
 
 /// The keys that apply only to nodes that trialnet creates.
-const CONFIGURATION_KEYS: [&str; 13] = [
+pub(super) const CONFIGURATION_KEYS: [&str; 13] = [
     "config", "chain_id", "accounts", "genesis", "app", "keys", "env", "args", "files", "peers", "topology", "seeds",
     "deploy",
 ];
@@ -35,7 +35,17 @@ pub(super) fn require_of_network(
     span: &Span,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    out.require_of_kind(net.plan.default_node_kind(), &[need], feature, span)
+    out.require_of_kind(net.plan.default_node_kind(), &[need], feature, span)?;
+    if need.capability != Capability::GeneratedFiles || net.plan.uses_generated_files() {
+        return Some(());
+    }
+    let message = format!(
+        "{feature} has to {}, but the pods make their own genesis and keys",
+        need.purpose
+    );
+    let help = "remove it, or pass trialnet's files to the pods: no template of `deploy` reads `group.nodes` or \
+                `genesis_url`";
+    out.reject(code::UNSUPPORTED, span, message, "needs trialnet's genesis", help)
 }
 
 /// Rejects the `feature` at `span` unless each of `nodes` meets its `needs`.

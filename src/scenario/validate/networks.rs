@@ -4,7 +4,7 @@
 use toml::de::DeTable;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Attach, Capability, Plan, ScenarioPlan};
+use trialnet_model::{Action, Attach, Plan, ScenarioPlan};
 
 use super::chain::validate_chain;
 use super::network::validate_network;
@@ -122,8 +122,7 @@ fn summarize(name: &str, net: &CheckedNetwork) -> NetworkSummary {
     client_ports.retain(|port| !plan.network.peer_port_names().contains(&&*port.name));
     NetworkSummary {
         client_ports,
-        has_ibc: plan.network_has(Capability::GeneratedFiles)
-            && net.chain.is_some_and(|chain| chain.capabilities().ibc.is_some()),
+        has_ibc: plan.uses_generated_files() && net.chain.is_some_and(|chain| chain.capabilities().ibc.is_some()),
         accounts: plan.network.overrides.accounts.keys().cloned().collect(),
         name: name.to_owned(),
         variables: net.placeholder_variables(None),

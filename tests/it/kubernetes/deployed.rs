@@ -1,5 +1,7 @@
 //! Groups that the user's own objects deploy, and the steps that change and check objects.
 
+mod charts;
+
 use serde_json::Value;
 use trialnet_model::verdict::Verdict;
 

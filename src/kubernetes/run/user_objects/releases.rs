@@ -137,19 +137,23 @@ fn find_cluster_scoped<'a>(
 
 /// Checks that the post-renderer has left nothing to do in `objects`. Helm 3 does not pass hooks to it.
 fn check_confined(objects: &[Rendered], owner: &Owner, names: &Names) -> Result<(), InfraError> {
+    let mut missed = Vec::new();
     for rendered in objects {
         let mut confined = rendered.object.clone();
         owner.confine(&mut confined, names);
         if confined != rendered.object {
-            let message = format!(
-                "{} is or refers to a cluster-scoped object, and helm does not let trialnet rename it",
-                rendered.describe()
-            );
-            let help = "if it is a hook, use Helm 4; or turn the object off in `values`";
-            return Err(InfraError::new(InfraCode::ObjectRefused, message).with_help(help));
+            missed.push(rendered.describe());
         }
     }
-    Ok(())
+    if missed.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "helm does not let trialnet rename these cluster-scoped objects, or their references to one: {}",
+        missed.join(", ")
+    );
+    let help = "if one is a hook, use Helm 4; or turn them off in `values`";
+    Err(InfraError::new(InfraCode::ObjectRefused, message).with_help(help))
 }
 
 /// Checks that the `objects` that are not cluster-scoped have a known kind, and belong in `namespace`.
@@ -209,7 +213,7 @@ mod tests {
         let mut objects = parse(CHART).unwrap();
         let names = Names::of(objects.iter().map(|rendered| &rendered.object));
         let error = check_confined(&objects, &owner(), &names).unwrap_err();
-        assert!(error.message().starts_with("ClusterRole read "), "{error}");
+        assert!(error.message().contains(": ClusterRole read "), "{error}");
         owner().confine(&mut objects[1].object, &names);
         check_confined(&objects, &owner(), &names).unwrap();
     }

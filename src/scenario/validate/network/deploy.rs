@@ -1,5 +1,6 @@
 //! Validates a group's `deploy`, which creates its pods from the user's own Kubernetes objects.
 
+mod own_genesis;
 mod release;
 
 use serde_json::{Value, json};
@@ -14,6 +15,7 @@ use trialnet_model::plan::service::{Service, ServiceStart};
 use trialnet_model::{Keys, LinkFaults, Plan, Start};
 use trialnet_template::{PLACEHOLDER, Templates, Variables};
 
+pub(crate) use self::own_genesis::detect_own_genesis;
 pub(crate) use self::release::{RELEASE_KEYS, validate_release};
 use super::kubernetes::check_label_selector;
 use super::manifests::{check_manifest, read_manifests};
@@ -97,6 +99,7 @@ fn deploy_group(
         replicas,
         selector: selector.value.clone(),
         changes,
+        has_own_genesis: false,
     })
 }
 

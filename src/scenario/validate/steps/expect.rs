@@ -14,9 +14,7 @@ use std::collections::BTreeMap;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
-use trialnet_model::{
-    Action, Bounds, Capability, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Step, TxBody, Window,
-};
+use trialnet_model::{Action, Bounds, Condition, Expect, LogPattern, Ms, NodeName, RpcData, Step, TxBody, Window};
 
 use self::finality::expect_finality;
 use self::readings::{check_regex, expect_rpc};
@@ -227,7 +225,7 @@ fn expect_halt(
         ctx.advance_time(timeline, time);
         // A healthy chain may also produce no block in such a short time.
         let block = ctx.plan.network.block_time;
-        if ctx.net.nodes_known && ctx.plan.network_has(Capability::GeneratedFiles) && time.0 < 2 * block.0 {
+        if ctx.net.nodes_known && ctx.plan.uses_generated_files() && time.0 < 2 * block.0 {
             let at = halt.value.r#for.as_ref().map_or(&halt.key, |duration| &duration.at);
             let message = format!("{time} is too short to prove a halt: the block time is {block}");
             let help = format!("set `for` to at least {}", Ms(2 * block.0));

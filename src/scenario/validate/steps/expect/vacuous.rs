@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::series::{BuiltinSeries, SeriesCondition, Statistic};
-use trialnet_model::{Bounds, Capability, Condition, Expect, NodeName, Window};
+use trialnet_model::{Bounds, Condition, Expect, NodeName, Window};
 
 use crate::diag::list;
 use crate::validate::phase_results::CheckedNetwork;
@@ -17,7 +17,7 @@ pub(super) fn detect_impossible(
     timeline: &Timeline,
     expect: &Expect,
 ) -> Option<(String, String)> {
-    if !ctx.net.nodes_known || !ctx.plan.network_has(Capability::GeneratedFiles) {
+    if !ctx.net.nodes_known || !ctx.plan.uses_generated_files() {
         return None;
     }
     // Later steps can also affect the result.
@@ -58,7 +58,7 @@ fn forbids_zero() -> (String, String) {
 
 /// Returns a message and help text if the expectation can never fail, and so checks nothing.
 pub(super) fn detect_vacuous(net: &CheckedNetwork, expect: &Expect) -> Option<(String, String)> {
-    if !net.nodes_known || !net.plan.network_has(Capability::GeneratedFiles) {
+    if !net.nodes_known || !net.plan.uses_generated_files() {
         return None;
     }
     let first = net.plan.network.initial_height.unwrap_or(1);
