@@ -39,7 +39,7 @@ pub(crate) enum PowerMismatch {
     Jailed(Vec<NodeId>),
     /// The data that the nodes start with has this number of validators, and none of the scenario's.
     OtherValidators(usize),
-    /// Before the network is ready, a deployed node has a validator set with none of the scenario's keys.
+    /// A deployed node has a validator set with none of the scenario's keys.
     OtherGenesis(NodeId),
     /// An attached node reports other voting powers. Both lists are in descending order.
     Attached {
@@ -131,15 +131,13 @@ pub(super) fn find_power_mismatch(
         return compare_attached_powers(run, node, reported);
     }
     // The observer reports a key under the name of its node, so a set without such a name is another chain's.
-    if run.ready().is_none() && reported.keys().all(|name| nodes.id_of(name).is_none()) {
-        if !network.data.directories.is_empty() {
+    if reported.keys().all(|name| nodes.id_of(name).is_none()) {
+        if run.ready().is_none() && !network.data.directories.is_empty() {
             return Some(PowerMismatch::OtherValidators(reported.len()));
         }
-        if !reported.is_empty()
-            && !run
-                .plan()
-                .node_has(&network.nodes[node.index()].name, Capability::KnownSpec)
-        {
+        // On a busy cluster, the first set may arrive after the network is ready.
+        let name = &network.nodes[node.index()].name;
+        if !reported.is_empty() && !run.plan().node_has(name, Capability::KnownSpec) {
             return Some(PowerMismatch::OtherGenesis(node));
         }
     }
