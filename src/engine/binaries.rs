@@ -17,7 +17,7 @@ use trialnet_model::plan::binary::parse_version;
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, Condition, Plan, Step};
+use trialnet_model::{Action, Condition, Ms, Plan, Step};
 use trialnet_tasks::try_join_all;
 
 use crate::backend::Deployer;
@@ -138,7 +138,9 @@ impl Questions<'_> {
     /// as a wrapper script may not.
     async fn run(&self, job: &Job, version: &str) -> Result<Option<JobOutput>, InfraError> {
         let job = job_at_version(self.chain, self.plan, job, version, self.addresses, self.outputs);
-        let job = job.context(InfraCode::Render, "cannot generate a setup job")?;
+        let mut job = job.context(InfraCode::Render, "cannot generate a setup job")?;
+        // A wrapper that starts the node instead of answering must leave time for the other jobs.
+        job.timeout = job.timeout.min(Ms(self.plan.timeouts.start.0 / 4));
         match self.deployer.run_job(&job).await {
             Err(error) if matches!(error.code(), InfraCode::JobFailed | InfraCode::JobTimeout) => {
                 let text = format!("cannot ask the binary of version {version} about itself: {error}");

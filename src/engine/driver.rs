@@ -48,6 +48,7 @@ use crate::network::Network;
 use crate::prepare::{Prepared, observer, observer_config, prepare, run_blocking};
 use crate::publish::Listeners;
 use crate::saved_state;
+use crate::start_timer::StartTimer;
 use crate::state_dir::{StateKeeper, read_versions, stop_network};
 use crate::steps::inputs::{make_nodes_differ, record_disputed_block};
 use crate::steps::{Abort, Loads, SentSteps, Services, StepFailure, StepRunner, run_chaos, start_scraping};
@@ -393,10 +394,11 @@ impl RunDriver {
         let listeners = Listeners::bind(&self.plan.network.published).await?;
         // Outside the start timeout: creating a cluster may take minutes and has its own timeouts.
         deployer.prepare_environment().await?;
-        // The futures outlive their timeouts, so that the backend can tell what they are waiting for.
         let mut preparation = Box::pin(prepare(&self.plan, self.chain, deployer, engine));
-        let prepared = timeout((limit + JOB_REPORT_TIME).duration(), &mut preparation).await;
-        let mut prepared = prepared.map_err(|_| late_in_backend("preparation did not finish"))??;
+        let prepared = StartTimer::start(engine, self.clock, limit + JOB_REPORT_TIME)
+            .run(&mut preparation)
+            .await;
+        let mut prepared = prepared.ok_or_else(|| late_in_backend("preparation did not finish"))??;
 
         let scratch = prepared
             .inputs
@@ -414,14 +416,14 @@ impl RunDriver {
 
         engine.record(Record::Phase(Phase::Starting));
         record_earlier_kills(&self.plan, engine);
-        let mut begun = self.clock.now();
+        let mut timer = StartTimer::start(engine, self.clock, limit);
         let in_cluster = observer(&self.plan, self.chain, &prepared.rendered);
         let dialer = in_cluster
             .map(|observer| deployer.add_observer(&observer))
             .transpose()?;
         let mut applying = deployer.apply(&specs);
-        let applied = timeout(limit.duration(), &mut applying).await;
-        let ops = applied.map_err(|_| late_in_backend("not every process could be started"))??;
+        let applied = timer.run(&mut applying).await;
+        let ops = applied.ok_or_else(|| late_in_backend("not every process could be started"))??;
         if let Some(path) = &self.plan.network.data.state_dir {
             deployer.protect_state(&self.plan, &specs, path).await?;
         }
@@ -430,7 +432,7 @@ impl RunDriver {
             let renewals = renew_leases(Arc::clone(&ops.nodes), engine.clone());
             let _renewals = AbortOnDropHandle::new(tasks::spawn(renewals));
             inputs.account_numbers = Box::pin(converter.convert(&ops, engine, &prepared.rendered.nodes)).await?;
-            begun = self.clock.now();
+            timer = StartTimer::start(engine, self.clock, limit);
         }
         let network = self.connect(ops, prepared, dialer)?;
         *lock(&self.forwarding) = listeners.forward(&HostClients::new(&self.plan, &network.ops));
@@ -443,7 +445,7 @@ impl RunDriver {
         let services = Services::new(Arc::clone(environment));
         // These come first, because the chain may be waiting for one of them.
         Box::pin(services.start_services(&network, ServiceStart::WithNodes)).await?;
-        let remaining = limit.since(self.clock.now().since(begun));
+        let remaining = timer.remaining().await;
         let mut last_failure = None;
         let initialize = async {
             let height = Box::pin(initialize_nodes(&network, &mut last_failure)).await?;
@@ -458,9 +460,7 @@ impl RunDriver {
         initialized?;
         let mut first_tx = start_block_requests(&network);
         if !engine
-            .wait_until(limit.since(self.clock.now().since(begun)), |judge| {
-                judge.view().is_ready()
-            })
+            .wait_until(timer.remaining().await, |judge| judge.view().is_ready())
             .await
         {
             let nodes = engine.call(|dispatcher| dispatcher.describe_unready()).await;

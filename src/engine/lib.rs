@@ -39,6 +39,7 @@ mod probe;
 mod publish;
 mod results;
 mod saved_state;
+mod start_timer;
 mod state_dir;
 mod steps;
 mod stopping;

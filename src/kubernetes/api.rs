@@ -35,7 +35,7 @@ use trialnet_model::{Ms, NodeName, Removal};
 
 use self::failure::{AttemptError, Operation, Verb, retry_after};
 pub use self::failure::{Cause, Failure};
-use crate::Limit;
+use crate::limit::Limit;
 use crate::objects::{self, MANAGER};
 pub use crate::objects::{Kind, Manifest};
 use crate::provider::{self, Cluster};
@@ -43,8 +43,6 @@ use crate::waits::Waits;
 
 /// How many objects are applied or deleted concurrently; each uses one connection (HTTP/1.1).
 pub(crate) const CONCURRENCY: usize = 20;
-/// Timeout for the discovery of the kinds.
-const TOTAL_TIMEOUT: Duration = Limit::DEFAULT.duration();
 /// The delay before the first retry of an API server call; it doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest delay between retries of a call, unless the API server requests a longer one.
@@ -102,6 +100,14 @@ impl Api {
     pub fn with_timeout(&self, limit: impl Into<Limit>) -> Self {
         Self {
             limit: limit.into(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a copy of this client for calls that the run does not wait for.
+    pub(crate) fn in_background(&self) -> Self {
+        Self {
+            waits: Waits::default(),
             ..self.clone()
         }
     }
@@ -389,7 +395,12 @@ impl Api {
             .with_max_delay(MAX_BACKOFF)
             .without_max_times();
         let (mut retries, mut last) = (0, None);
-        let retrying = (|| Box::pin(self.attempt(operation.verb, request.clone())))
+        let mut timeout = FIRST_ATTEMPT_TIMEOUT / 2;
+        let attempt = || {
+            timeout = MAX_ATTEMPT_TIMEOUT.min(timeout * 2);
+            Box::pin(self.attempt(operation.verb, request.clone(), timeout))
+        };
+        let retrying = attempt
             .retry(backoff)
             .adjust(|error, delay| Some(delay?.max(error.retry_after?)))
             .notify(|error, delay| {
@@ -410,7 +421,12 @@ impl Api {
     }
 
     /// Sends a request once. Decodes the HTTP response itself, because an overloaded server may return no `Status`.
-    async fn attempt(&self, verb: Verb, request: Request<Vec<u8>>) -> Result<Box<RawValue>, AttemptError> {
+    async fn attempt(
+        &self,
+        verb: Verb,
+        request: Request<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Box<RawValue>, AttemptError> {
         let exchange = async {
             let response = self.client.send(request.map(Body::from)).await?;
             let status = response.status();
@@ -418,7 +434,9 @@ impl Api {
             let bytes = response.into_body().collect_bytes().await?;
             Ok((status, wait, bytes))
         };
-        let (status, wait, body) = exchange.await.map_err(|error| AttemptError::from_connection(&error))?;
+        let late = |_| AttemptError::transient(Cause::Unreachable, format!("no response within {}", Ms::from(timeout)));
+        let response = tokio::time::timeout(timeout, exchange).await.map_err(late)?;
+        let (status, wait, body) = response.map_err(|error| AttemptError::from_connection(&error))?;
         if !status.is_success() {
             return Err(AttemptError::from_response(verb, status, wait, &body));
         }

@@ -11,7 +11,7 @@ use tokio::process::Command;
 use trialnet_agent::RUN_VARIABLE;
 use trialnet_tasks as tasks;
 
-use crate::Limit;
+use crate::limit::Limit;
 
 /// How many trailing characters of stderr an error includes.
 const STDERR_TAIL: usize = 2000;

@@ -5,7 +5,7 @@
 //! `docs/reference/kubernetes.md` lists the differences from kubectl that remain.
 
 mod proxy;
-mod response_timeout;
+mod resend;
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal};
@@ -30,7 +30,7 @@ use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_tasks as tasks;
 
 pub(super) use self::proxy::Proxy;
-use crate::Limit;
+use crate::limit::Limit;
 
 /// The name of the context that stands for the service account of trialnet's own pod.
 pub const IN_CLUSTER: &str = "in-cluster";
@@ -243,7 +243,7 @@ impl Context {
     pub(super) async fn connect(self) -> Result<Client, InfraError> {
         let message = format!("cannot use the context {} of the kubeconfig", self.name);
         let hint = self.user.exec.as_ref().and_then(|exec| exec.install_hint.clone());
-        let built = tasks::spawn_blocking(move || self.build_client().map(response_timeout::add_to)).await;
+        let built = tasks::spawn_blocking(move || self.build_client().map(resend::add_to)).await;
         built.map_err(BoxError::from).flatten().map_err(|error| {
             let not_started = matches!(
                 error.downcast_ref(),
@@ -278,7 +278,7 @@ impl Context {
         let cluster = &self.cluster;
         let mut config = Config::new(self.server.clone());
         config.default_retry = false;
-        // The timeout of the response includes the connection.
+        // An overloaded server may be slow to finish a handshake. The callers limit their requests.
         config.connect_timeout = None;
         config.proxy_url = self.proxy.as_ref().map(|proxy| proxy.url().clone());
         config.tls_server_name.clone_from(&cluster.tls_server_name);

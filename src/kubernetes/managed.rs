@@ -192,7 +192,14 @@ impl Deployer for Kubernetes {
     }
 
     fn run_job<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<JobOutput, InfraError>> {
-        Box::pin(async move { self.0.jobs.run(self.environment().await?, job).await })
+        Box::pin(async move {
+            let output = self.0.jobs.run(self.environment().await?, job).await;
+            // A job for a sent step is no part of the start.
+            if self.0.deployment.get().is_none() {
+                self.0.run.record_milestone(Milestone::JobFinished);
+            }
+            output
+        })
     }
 
     fn prepare_replacements<'a>(&'a self, specs: &'a [NodeSpec]) -> BoxFuture<'a, Result<(), InfraError>> {

@@ -270,7 +270,7 @@ impl Cluster {
     }
 }
 
-/// Returns a client for a context. It fails a request whose response does not begin, and never retries one.
+/// Returns a client for a context. It has no timeouts, and repeats only a GET request that gets no response.
 ///
 /// # Errors
 /// `infra/cluster-config` if the kubeconfig cannot be used.

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::ResourceQuota;
 use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{Kubernetes, ObserveFrom, Plan, Provider, Resources};
 
-use crate::Limit;
 use crate::api::inspect::{self, ResourceAmount};
 use crate::api::{Api, Cause};
+use crate::limit::Limit;
 use crate::objects::DEFAULT_REQUESTS;
 use crate::provider::{self, Flags, IN_CLUSTER};
 use crate::waits::Waits;

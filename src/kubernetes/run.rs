@@ -8,7 +8,6 @@ mod user_objects;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use tokio::sync::{OnceCell, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -34,14 +33,12 @@ use crate::lifecycle::kube_nodes::KubeNodeDemand;
 use crate::lifecycle::node_agents::{Agents, Source};
 use crate::lifecycle::reaper::{self, Reaper};
 use crate::lifecycle::{kube_nodes, lease, node_agents, teardown};
+use crate::limit::Limit;
 use crate::objects::RunScope;
 use crate::objects::images::{ComponentImages, Images};
 use crate::provider::{self, Cluster, Flags};
 use crate::waits::Waits;
-use crate::{Limit, image, objects};
-
-/// The interval for checking what the run is waiting for.
-const WAIT_POLL: Duration = Duration::from_millis(200);
+use crate::{image, objects};
 
 /// The settings of the Kubernetes backend for one run, taken from the plan and the command line.
 #[derive(Clone, Debug)]
@@ -175,7 +172,7 @@ impl Run {
     pub(crate) async fn choose_cluster(&self) -> Result<Cluster, InfraError> {
         Limit::extend_commands(self.options.start);
         self.recording_waits.get_or_init(|| {
-            let recording = record_waits(self.waits.clone(), self.records.clone());
+            let recording = self.waits.clone().record(self.records.clone());
             AbortOnDropHandle::new(trialnet_tasks::spawn(recording))
         });
         let _wait = self.waits.begin("checking that the cluster is on this host");
@@ -518,19 +515,6 @@ impl Environment {
             return image::add_entry_point(&self.cluster, host, &container.image, error).await;
         }
         error
-    }
-}
-
-/// Records what the run is waiting for, whenever that changes. Never returns.
-async fn record_waits(waits: Waits, records: mpsc::UnboundedSender<Record>) {
-    let mut recorded = None;
-    loop {
-        tokio::time::sleep(WAIT_POLL).await;
-        let reason = waits.describe();
-        if reason != recorded {
-            recorded.clone_from(&reason);
-            drop(records.send(Record::BackendWaiting { reason }));
-        }
     }
 }
 

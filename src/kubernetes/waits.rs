@@ -3,11 +3,17 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 
 /// How long a request to the API server may take before it is worth showing.
 const SLOW_REQUEST: Duration = Duration::from_secs(2);
+/// The interval for checking what the run is waiting for.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval for recording a long wait again. Without a terminal, only a record prints a progress line.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The operations of a run that are in progress, oldest first. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -50,6 +56,19 @@ impl Waits {
         let request = all.iter().find(|wait| wait.slow_from.is_some_and(|from| from <= now));
         let other = all.iter().find(|wait| wait.slow_from.is_none());
         request.or(other).map(|wait| wait.description.clone())
+    }
+
+    /// Records what the run is waiting for, whenever that changes. Never returns.
+    pub(crate) async fn record(self, records: mpsc::UnboundedSender<Record>) {
+        let (mut recorded, mut recorded_at) = (None, Instant::now());
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let reason = self.describe();
+            if reason != recorded || (reason.is_some() && recorded_at.elapsed() >= REPEAT_INTERVAL) {
+                (recorded, recorded_at) = (reason.clone(), Instant::now());
+                drop(records.send(Record::BackendWaiting { reason }));
+            }
+        }
     }
 }
 

@@ -105,7 +105,6 @@ impl Definition {
         let serves_rpc = |component: &Component| component.ports.contains_key("rpc");
         Job {
             component: self.components.iter().position(serves_rpc).unwrap_or_default(),
-            timeout: Ms::secs(20),
             ..Job::default()
         }
     }
@@ -302,8 +301,8 @@ pub struct Job {
     pub inputs: Vec<String>,
     /// Glob patterns for the files that the job passes on.
     pub outputs: Vec<String>,
-    /// How long the commands may run in total.
-    pub timeout: Ms,
+    /// How long the commands may run in total; `None` for `timeouts.start`.
+    pub timeout: Option<Ms>,
 }
 
 #[cfg(test)]

@@ -819,6 +819,8 @@ pub enum Milestone {
     ClusterConnected,
     /// The images that trialnet builds are on the cluster nodes.
     ImagesLoaded,
+    /// A setup job has finished.
+    JobFinished,
     /// The API server has accepted the network's objects.
     ObjectsApplied,
     /// The controllers have created the pods.

@@ -251,8 +251,8 @@ impl NetworkReporter {
         if run.now < self.last_status + interval {
             return;
         }
-        self.last_status = run.now;
         if let Some(live) = &mut self.live {
+            self.last_status = run.now;
             let mut lines = run.frame();
             // Concurrent runs share the screen.
             if self.verbosity.is_in_suite {
@@ -265,6 +265,9 @@ impl NetworkReporter {
             _ if run.is_starting() => run.waits(),
             _ => vec![run.heights()],
         };
+        if !lines.is_empty() {
+            self.last_status = run.now;
+        }
         for line in lines {
             match is_verbose {
                 true => self.print_with_time(&line),

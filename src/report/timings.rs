@@ -76,6 +76,7 @@ const fn stage_before(milestone: Milestone) -> &'static str {
     match milestone {
         Milestone::ClusterConnected => "cluster connection",
         Milestone::ImagesLoaded => "image load",
+        Milestone::JobFinished => "setup jobs",
         Milestone::ObjectsApplied => "API requests",
         Milestone::PodsCreated => "pod creation",
         Milestone::VolumesBound => "volumes",

@@ -226,8 +226,9 @@ tables! {
 
     /// Timeouts for starting the network, running the steps and letting nodes catch up.
     Timeouts "`timeouts`" {
-        /// Timeout from starting the first process until every node responds and the first block exists. Default:
-        /// 2m, plus the chain's `genesis_delay`, plus 3s for each MiB of `genesis.from`, up to 1h.
+        /// Timeout from starting the first process until every node responds and the first block exists. The setup
+        /// gets as long, and on Kubernetes so does each stage of it. Default: 2m, plus the chain's `genesis_delay`,
+        /// plus 3s for each MiB of `genesis.from`, up to 1h.
         start: Ms,
         /// Timeout from the time the network is ready until the last step finishes. Default: 10m, plus the same
         /// time for `genesis.from`.

@@ -141,7 +141,8 @@ fn only_the_backends_distinguish_kinds_of_backends_and_nodes() {
 }
 
 /// The top-level modules of `src/kubernetes`, from the lowest layer to the highest.
-const KUBERNETES_LAYERS: [&[&str]; 10] = [
+const KUBERNETES_LAYERS: [&[&str]; 11] = [
+    &["limit", "waits"],
     &[
         "command",
         "container_engine",

@@ -207,7 +207,7 @@ fn build_job(
         outputs: job.outputs.clone(),
         env,
         user,
-        timeout: job.timeout,
+        timeout: job.timeout.unwrap_or(plan.timeouts.start),
         node,
         volumes,
     })

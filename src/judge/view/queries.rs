@@ -20,6 +20,12 @@ impl View {
         self.run.plan().steps.get(index)
     }
 
+    /// Returns when the backend last finished a stage of the start; zero if it has reported none.
+    #[must_use]
+    pub const fn last_milestone(&self) -> Ms {
+        self.run.last_milestone()
+    }
+
     /// Returns whether the branch of `node` is known up to `height`, as far as the observer records it.
     #[must_use]
     pub fn knows_branch(&self, node: &str, height: u64) -> bool {

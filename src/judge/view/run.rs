@@ -21,6 +21,8 @@ pub(crate) struct Run {
     now: Ms,
     begun: Option<Ms>,
     starting: Option<Ms>,
+    /// When the backend last finished a stage of the start; zero if it has reported none.
+    last_milestone: Ms,
     ready: Option<Ms>,
     /// The quorum height when the network became ready.
     ready_height: u64,
@@ -132,6 +134,10 @@ impl Run {
         self.stopped_by.as_deref()
     }
 
+    pub(super) const fn last_milestone(&self) -> Ms {
+        self.last_milestone
+    }
+
     pub(crate) const fn infra_lost(&self) -> bool {
         self.infra_lost
     }
@@ -151,6 +157,7 @@ impl Run {
         match record {
             Record::Begin { .. } => self.begun = self.begun.or(now),
             Record::Phase(Phase::Starting) => self.starting = self.starting.or(now),
+            Record::Milestone(_) => self.last_milestone = self.now,
             Record::Ready if self.ready.is_none() => {
                 self.ready = now;
                 self.ready_height = quorum_height;

@@ -8,7 +8,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::kubernetes::yaml;
 
 use super::failure::{Operation, Verb};
-use super::{Api, Manifest, TOTAL_TIMEOUT, if_found, select};
+use super::{Api, Manifest, if_found, select};
 use crate::objects::{MANAGER, RunScope};
 use crate::provider::with_retries;
 
@@ -31,7 +31,7 @@ pub(crate) struct Kinds(Discovery);
 impl Kinds {
     /// Asks the API server for its kinds.
     pub(crate) async fn discover(api: &Api) -> Result<Self, InfraError> {
-        let found = with_retries(TOTAL_TIMEOUT, || Discovery::new(api.client().clone()).run_aggregated()).await;
+        let found = with_retries(api.limit(), || Discovery::new(api.client().clone()).run_aggregated()).await;
         let failure = "cannot list the kinds of object that the cluster serves";
         found.map(Self).context(InfraCode::ClusterBusy, failure)
     }

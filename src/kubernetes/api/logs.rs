@@ -39,7 +39,7 @@ pub use self::sync::LogGap;
 use super::watch::{CrashedContainer, Event, PodError, PodWatcher};
 use crate::provider::with_retries;
 
-/// Timeout for one attempt to open a log stream. The client ends an attempt earlier unless the API server is slow.
+/// Timeout for one attempt to open a log stream. An API server gives up on a request after a minute.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the log of a container that has crashed. Its exit is recorded only afterwards.
 const EXIT_LOG_TIMEOUT: Duration = Duration::from_secs(10);

@@ -44,7 +44,7 @@ use self::refusals::SharedProbe;
 use self::route::{Opened, Route};
 use crate::provider::is_absent;
 
-/// Timeout for one attempt to open a port-forward. The client ends an attempt earlier unless the API server is slow.
+/// Timeout for one attempt to open a port-forward. An API server gives up on a request after a minute.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a response through an open port-forward, after which it is replaced.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -220,7 +220,10 @@ async fn permanent_failures_are_not_retried() {
 async fn a_call_ends_at_the_limit_and_names_its_key() {
     let limit = Limit::Start(Duration::from_mins(5));
     for (is_silent, expected) in [
-        (true, "no response within timeouts.start = 5m"),
+        (
+            true,
+            "no response within 1m 20s (retried until timeouts.start = 5m had passed)",
+        ),
         (
             false,
             "connection refused (retried until timeouts.start = 5m had passed)",

@@ -28,8 +28,9 @@ pub use self::bindings::{PodBindings, PodGroup};
 pub use self::diagnose::{CrashedContainer, PodError};
 pub use self::pod::{Container, Event, Pod, State, Terminated};
 pub(crate) use self::pod::{convert_pod, strip_runtime_prefix};
+use crate::api;
+use crate::limit::Limit;
 use crate::objects::{NODE, RunScope};
-use crate::{Limit, api};
 
 /// The maximum number of Kubernetes events that a [`NamespaceView`] keeps.
 const MAX_EVENTS: usize = 20_000;

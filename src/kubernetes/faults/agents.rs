@@ -35,10 +35,10 @@ use self::connection::{AgentConnection, Deadlines};
 pub(super) use self::rules::DesiredState;
 use self::rules::{PlacedRules, ServiceAddress, Target, addresses, target};
 use super::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
-use crate::Limit;
 use crate::api::watch::{self, NamespaceView, PodWatcher};
 use crate::api::{Api, on_node};
 use crate::lifecycle::node_agents::{Agents, placement};
+use crate::limit::Limit;
 
 /// A run's client for the node agents: the privileged DaemonSet pods that inject packet faults into the run's pods.
 pub(crate) struct NodeAgents {
@@ -257,7 +257,8 @@ impl NodeAgents {
             for (is_needed, feature, name) in features {
                 if let Some(reason) = connection.info.unsupported.get(&feature).filter(|_| is_needed) {
                     let message = format!("the cluster node {host} does not support {name}: {reason}");
-                    return Err(InfraError::new(InfraCode::AgentUnsupported, message));
+                    let help = "use a cluster whose nodes have that kernel feature, or remove the fault";
+                    return Err(InfraError::new(InfraCode::AgentUnsupported, message).with_help(help));
                 }
             }
         }

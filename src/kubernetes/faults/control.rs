@@ -31,7 +31,7 @@ use trialnet_model::{NodeName, Stress};
 use trialnet_rpc::endpoint::ByteStream;
 use trialnet_tasks as tasks;
 
-use crate::Limit;
+use crate::limit::Limit;
 
 /// Delay between attempts to connect to a supervisor.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);

@@ -6,14 +6,15 @@ use std::time::Duration;
 use backon::Retryable as _;
 use itertools::Itertools as _;
 use serde_json::Value;
+use trialnet_model::Provider;
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
-use trialnet_model::{Ms, Provider};
 use trialnet_tasks as tasks;
 use trialnet_tasks::try_join_all;
 
 use super::BuiltImage;
 use super::stores::{self, LOAD_TIMEOUT, Store, ctr, query};
 use crate::command::{CommandError, Invocation};
+use crate::limit::Limit;
 use crate::local_cluster::Programs;
 use crate::provider::Cluster;
 
@@ -268,14 +269,14 @@ async fn lock(cluster: &str) -> Result<File, BoxError> {
     let mut options = fs_err::OpenOptions::new();
     let file = File::from(options.create(true).append(true).open(&path)?);
     let locking = tasks::spawn_blocking(move || file.lock().map(|()| file));
+    let limit = Limit::of_command(LOAD_TIMEOUT);
     let timed_out = |_| {
         format!(
-            "another trialnet process has held the lock {} for {}",
-            path.display(),
-            Ms::from(LOAD_TIMEOUT)
+            "another trialnet process has held the lock {} for {limit}",
+            path.display()
         )
     };
-    Ok(tokio::time::timeout(LOAD_TIMEOUT, locking)
+    Ok(tokio::time::timeout(limit.duration(), locking)
         .await
         .map_err(timed_out)???)
 }

@@ -35,9 +35,10 @@ use super::rescue::Rescue;
 use super::{kube_nodes, lease, teardown};
 use crate::api::Api;
 use crate::api::deletions::{lease_ended, namespace_deleted};
+use crate::kubeconfig;
+use crate::limit::Limit;
 use crate::objects::{RunScope, namespace_name};
 use crate::provider::{self, Cluster};
-use crate::{Limit, kubeconfig};
 
 /// The name of the file that receives the reaper's stderr.
 pub(crate) const LOG: &str = "trialnet.reaper.log";

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1;
 use kube::ResourceExt as _;
@@ -24,9 +23,6 @@ use crate::attach::AttachedNetwork;
 use crate::objects::{self, MANAGED_BY, MANAGER, NODE};
 use crate::router::Router;
 use crate::run::{Environment, RunPods};
-
-/// How long a group may be without any pod although [`explain_no_pods`] has a cause. Otherwise `timeouts.start` applies.
-const FIRST_POD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates the namespace and every node's Service, and makes the nodes dial the Services instead of link proxies.
 pub(super) async fn reserve_services(env: &Environment, addresses: &mut Addresses) -> Result<(), InfraError> {
@@ -146,9 +142,9 @@ async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraErr
                 let help = "change `count`, the selector, or the number of replicas in the objects";
                 return Err(InfraError::new(InfraCode::AttachPods, message).with_help(help));
             }
-            if found.is_empty() && group.replicas > 0 && begun.elapsed() > FIRST_POD_TIMEOUT {
+            if found.is_empty() && group.replicas > 0 && begun.elapsed() > env.api.limit().controller_delay() {
                 if let Some(cause) = watcher.with_view(explain_no_pods) {
-                    let (need, waited) = (describe_need(group), Ms::from(FIRST_POD_TIMEOUT));
+                    let (need, waited) = (describe_need(group), Ms::from(env.api.limit().controller_delay()));
                     let message = format!("{need}, but has none after {waited}: {cause}");
                     return Err(InfraError::new(InfraCode::AttachPods, message));
                 }

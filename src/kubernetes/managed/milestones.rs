@@ -78,9 +78,10 @@ async fn record_milestones(pods: &RunPods, nodes: &[NodeName], has_volumes: bool
     let scheduled = || wait_for_pods(pods, nodes, |pod| pod.host.is_some());
     let needs_volume = |pod: &Pod| pod.has_persistent_volume;
     if !has_volumes && pods.watcher.with_view(|view| view.pods.values().any(needs_volume)) {
+        let api = pods.api.in_background();
         // The scheduler binds a pod only after its volumes.
         tokio::select! {
-            () = claims::wait_until_bound(&pods.api, &pods.scope) => {}
+            () = claims::wait_until_bound(&api, &pods.scope) => {}
             () = scheduled() => {}
         }
         pods.record(Record::Milestone(Milestone::VolumesBound));

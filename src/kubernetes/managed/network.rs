@@ -264,10 +264,11 @@ impl Network {
         }
         let (watched, env) = (Arc::clone(&network), Arc::clone(env));
         network.pods.spawn(async move {
+            let api = env.api.in_background();
             // The objects are dumped now, in case the final dump is not possible.
-            let dump = watched.pods.dump();
+            let dump = watched.pods.dump(&api);
             // If trialnet is killed, no process is left to change a `Retain` policy.
-            let reclaim = teardown::reclaim_volumes(&env.api, &env.scope);
+            let reclaim = teardown::reclaim_volumes(&api, &env.scope);
             tokio::join!(dump, reclaim, watched.report_pod_errors(&env));
         });
         Ok(network.ops())

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
-use crate::Limit;
+use crate::limit::Limit;
 
 /// Timeout for the API server to respond to a command that has no scenario.
 pub const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);

@@ -163,8 +163,8 @@ impl RunPods {
     }
 
     /// Saves the namespace's objects in the run directory. Failures are only logged.
-    pub(crate) async fn dump(&self) {
-        for error in Box::pin(logs::dump(&self.api, &self.scope, &self.run_dir)).await {
+    pub(crate) async fn dump(&self, api: &Api) {
+        for error in Box::pin(logs::dump(api, &self.scope, &self.run_dir)).await {
             tracing::debug!("{error}");
         }
     }
@@ -179,7 +179,7 @@ impl RunPods {
     /// `dump` is set, first saves all of the namespace's objects there.
     pub(crate) async fn begin_teardown(&self, dump: bool) {
         if dump {
-            drop(tokio::time::timeout(self.evidence_timeout(), self.dump()).await);
+            drop(tokio::time::timeout(self.evidence_timeout(), self.dump(&self.api)).await);
         }
         self.logs.iter().for_each(Logs::begin_teardown);
     }

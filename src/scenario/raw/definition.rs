@@ -192,7 +192,7 @@ tables! {
         inputs: Vec<At<String>>,
         /// Glob patterns for the files that the job passes on, relative to its directory.
         outputs: Vec<At<String>>,
-        /// Time limit for all commands together. Default: "2m".
+        /// Time limit for all commands together. Default: `timeouts.start`.
         timeout: Ms,
         ..executable: Executable,
     }

@@ -12,7 +12,7 @@ use trialnet_model::sync::lock;
 use super::OPEN_TIMEOUT;
 use super::file::split_timestamp;
 use super::follow::{Follower, RETRY_DELAY};
-use crate::Limit;
+use crate::limit::Limit;
 
 /// How often to check whether a log file has caught up with its container.
 const POLL: Duration = Duration::from_millis(50);

@@ -11,10 +11,10 @@ use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
 
 use super::{Container, Event, NamespaceView, Pod, State};
-use crate::Limit;
 use crate::api::failure::{PATCH_HELP, is_denied_by_policy};
 use crate::api::storage::CLASS_HELP;
 use crate::api::{kubectl, on_node};
+use crate::limit::Limit;
 
 /// How long a pod may be unschedulable before that is an error. Terminating pods may free capacity meanwhile.
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(5);

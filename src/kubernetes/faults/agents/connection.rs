@@ -15,10 +15,10 @@ use trialnet_model::record::RpcFailure;
 use trialnet_model::sync::lock;
 
 use super::{Inner, RENEW_TIMEOUT, REQUEST_TIMEOUT, agent, describe, node_pods};
-use crate::Limit;
 use crate::api::watch::convert_pod;
 use crate::api::{Api, port_forward};
 use crate::lifecycle::node_agents::Agents;
+use crate::limit::Limit;
 
 /// Timeout for one attempt at a request to a node agent.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -393,7 +393,7 @@ async fn request_waits_for_busy_cluster_to_connect() {
     let late = control.request::<()>(SupervisorRequest::Renew, soon).await.unwrap_err();
     assert!(
         late.to_string()
-            .contains("no response within timeouts.start = 1m30s; not yet"),
+            .contains("no response within timeouts.start = 1m 30s; not yet"),
         "{late}"
     );
     let pending = tokio::spawn({

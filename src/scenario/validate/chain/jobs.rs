@@ -57,7 +57,7 @@ pub(super) fn validate_job(
         genesis: job.genesis.value().unwrap_or_default(),
         inputs: resolve_inputs(job.inputs.as_ref(), out),
         outputs: raw::values(job.outputs.as_ref()),
-        timeout: timeout.unwrap_or(Ms::secs(120)),
+        timeout,
     }
 }
 
