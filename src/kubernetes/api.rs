@@ -43,6 +43,10 @@ use crate::waits::Waits;
 
 /// How many objects are applied or deleted concurrently; each uses one connection (HTTP/1.1).
 pub(crate) const CONCURRENCY: usize = 20;
+/// Timeout for the first attempt at a call. It doubles with each retry, so that a slow server gets the time to respond.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest timeout of an attempt. An API server gives up on a request after a minute (`--request-timeout`).
+const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(80);
 /// The delay before the first retry of an API server call; it doubles with each retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest delay between retries of a call, unless the API server requests a longer one.
