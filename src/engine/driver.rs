@@ -727,7 +727,19 @@ impl RunDriver {
     async fn destroy(&self, grace: Ms, keep_homes: bool) -> Vec<String> {
         let mut forwarding = std::mem::take(&mut *lock(&self.forwarding));
         forwarding.shutdown().await;
-        let leftovers = self.deployer.destroy(Teardown { grace, keep_homes }).await;
+        // A slow cluster takes longer than a lease to delete the pods, whose stopped nodes would then start again.
+        let keep_stopped = async {
+            loop {
+                tokio::time::sleep(RENEW_INTERVAL.duration()).await;
+                if let Some(network) = self.network.get() {
+                    drop(network.ops.nodes.renew_leases().await);
+                }
+            }
+        };
+        let leftovers = tokio::select! {
+            leftovers = self.deployer.destroy(Teardown { grace, keep_homes }) => leftovers,
+            never = keep_stopped => never,
+        };
         *lock(&self.state) = None;
         leftovers
     }

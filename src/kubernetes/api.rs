@@ -406,7 +406,7 @@ impl Api {
         };
         let retrying = attempt
             .retry(backoff)
-            .adjust(|error, delay| Some(delay?.max(error.retry_after?)))
+            .adjust(|error, delay| Some(delay?.max(error.retry_after.filter(|wait| *wait < self.limit.duration())?)))
             .notify(|error, delay| {
                 tracing::debug!("{operation}: {}; retrying in {delay:?}", error.message);
                 retries += 1;

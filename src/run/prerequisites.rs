@@ -236,10 +236,14 @@ mod tests {
         let options = validation_options(BackendKind::Kubernetes, Some(1));
         for group in all.chunks(1).chain([&all[..]]) {
             let loaded = trialnet_scenario::load_all_text("trial", &to_scenario(group), &options).unwrap();
-            for prerequisite in group {
-                let is_needed = (prerequisite.is_needed_by)(loaded[0].plan.first());
-                assert!(is_needed, "{}", prerequisite.name);
+            let needed = all.iter().filter(|other| (other.is_needed_by)(loaded[0].plan.first()));
+            let needed: Vec<_> = needed.map(|other| other.name).collect();
+            let mut expected: Vec<_> = group.iter().map(|own| own.name).collect();
+            // These act on the packets that a packet rule selects.
+            if let ["packet queue" | "packet duplication" | "bandwidth limits"] = expected[..] {
+                expected.insert(0, "packet loss");
             }
+            assert_eq!(needed, expected);
         }
     }
 }

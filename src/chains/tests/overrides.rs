@@ -76,7 +76,11 @@ fn setup_jobs_get_the_environment() {
     )
     .unwrap();
     assert_eq!(jobs[0].commands[0][..2], ["simd", "init"]);
-    assert_eq!(jobs[0].program.launch_settings().1, ["SIMD_"]);
+    // The pod renders the prefix, because only it knows the program in its image.
+    let variables = trialnet_template::Variables::default().with("program", &"simd".into());
+    let prefixes = jobs[0].program.launch_settings().1.iter();
+    let prefixes: Vec<_> = prefixes.map(|prefix| variables.render(prefix).unwrap()).collect();
+    assert_eq!(prefixes, ["SIMD_"]);
     assert_eq!(jobs[0].env["LEVEL"], "version of validator-0");
 }
 

@@ -64,7 +64,7 @@ fn late_polls_do_not_excuse_a_lost_port_forward() {
         by: Ms(5000),
         interval: Ms(BLOCK),
     });
-    sim.run(11_000);
+    sim.run(26_000);
     assert_only_finding(&sim.tear_down(), "infra/port-forward", Class::Infrastructure, Some(1));
 }
 

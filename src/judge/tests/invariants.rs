@@ -32,6 +32,40 @@ fn a_disabled_invariant_is_listed_and_not_checked() {
 }
 
 #[test]
+fn a_lost_port_forward_gets_the_settle_timeout_to_return() {
+    let mut plan = plan(4);
+    plan.timeouts.settle = Ms::secs(90);
+    for (outage, is_reported) in [(80_000, false), (92_000, true)] {
+        let mut sim = Sim::up(&plan);
+        sim.mode[2] = Mode::Unreachable(RpcFailure::PortForward);
+        sim.run(outage);
+        let findings = sim.tear_down().findings;
+        let found = findings.iter().find(|finding| finding.code == "infra/port-forward");
+        assert_eq!(found.is_some(), is_reported, "{findings:?}");
+        assert!(found.is_none_or(|finding| finding.expected.contains("timeouts.settle")));
+    }
+}
+
+#[test]
+fn a_finding_quotes_the_recent_warnings_about_its_own_pod() {
+    let mut sim = Sim::up(&plan(4));
+    let warn = |node: &str, reason: &str| Record::PodWarning {
+        node: node.to_owned(),
+        reason: reason.to_owned(),
+        message: "it failed".to_owned(),
+    };
+    sim.push(warn("validator-2", "FailedScheduling"));
+    sim.run(20_000);
+    sim.push(warn("validator-1", "Unhealthy"));
+    sim.push(warn("validator-2", "FailedPreStopHook"));
+    sim.mode[2] = Mode::Unreachable(RpcFailure::Refused);
+    sim.run(6000);
+    let mut lines = sim.tear_down().findings.swap_remove(0).diagnosis;
+    lines.retain(|line| line.contains("Kubernetes"));
+    assert_eq!(lines, ["validator-2: Kubernetes reported FailedPreStopHook: it failed"]);
+}
+
+#[test]
 fn an_rpc_failure_is_classified_by_its_cause() {
     for (cause, code, class) in [
         (RpcFailure::Refused, "liveness/unreachable", Class::LivenessFailed),
@@ -46,7 +80,7 @@ fn an_rpc_failure_is_classified_by_its_cause() {
         let mut sim = Sim::up(&plan(4));
         sim.run(1000);
         sim.mode[2] = Mode::Unreachable(cause);
-        sim.run(if cause == RpcFailure::PortForward { 17_000 } else { 6000 });
+        sim.run(if cause == RpcFailure::PortForward { 32_000 } else { 6000 });
         sim.mode[2] = Mode::Follows;
         sim.run(1000);
         let report = sim.finish();
@@ -112,7 +146,7 @@ fn port_forward_failures_are_timed_separately_from_node_failures() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.mode = vec![Mode::Unreachable(RpcFailure::PortForward); 4];
-    sim.run(17_000);
+    sim.run(32_000);
     let report = sim.tear_down();
     assert!(
         report

@@ -134,7 +134,7 @@ impl Follower {
             }
             let stopped = self.stop.is_cancelled();
             let follow = phase == ContainerPhase::Running && !stopped;
-            let stream = self.stream(log, phase, follow);
+            let stream = self.stream(id, log, phase, follow);
             let end = if follow {
                 tokio::select! {
                     end = stream => end?,
@@ -190,8 +190,8 @@ impl Follower {
         sleep(STOP_GRACE).await;
     }
 
-    /// Opens the container's log stream, and appends its new lines to `log`. Fails only if writing the file fails.
-    async fn stream(&self, log: &mut Log, phase: ContainerPhase, follow: bool) -> io::Result<StreamEnd> {
+    /// Opens the log stream of the container `id`, and appends its new lines to `log`. Fails only if writing the file fails.
+    async fn stream(&self, id: &str, log: &mut Log, phase: ContainerPhase, follow: bool) -> io::Result<StreamEnd> {
         let params = LogParams {
             container: Some(self.container.clone()),
             follow,
@@ -206,6 +206,13 @@ impl Follower {
             Ok(Err(error)) => return Ok(StreamEnd::Broken(error.to_string())),
             Err(_) => return Ok(StreamEnd::Broken("timed out opening the log stream".to_owned())),
         };
+        // The request names only the pod, so a slow one may have reached the next container.
+        let now = self.phase(id);
+        if now != phase && now != ContainerPhase::Exited {
+            return Ok(StreamEnd::Broken(
+                "the container was replaced while its log was opened".to_owned(),
+            ));
+        }
         copy(std::pin::pin!(stream), log, follow).await
     }
 }

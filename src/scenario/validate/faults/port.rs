@@ -94,7 +94,9 @@ mod tests {
         let impact = fault.impact();
         assert!(impact.acts_on_clients() && !impact.acts_on_links() && !impact.may_stop_following());
         assert_eq!(Vec::from_iter(plan.port_fault_nodes()), ["validator-0", "validator-1"]);
-        assert!(!plan.needs_client_pod());
+        assert!(plan.needs_client_pod());
+        let backend = trialnet_model::BackendKind::Local;
+        assert!(!Plan { backend, ..plan }.needs_client_pod());
     }
 
     #[test]
