@@ -411,15 +411,3 @@ async fn losing_the_api_server_is_not_blamed_on_the_chain_and_the_teardown_waits
     relay.route_to(api_server());
     assert_infra_verdict(&mut run, "infra/port-forward", &["API server", "timeouts.settle"]).await;
 }
-
-#[tokio::test]
-#[ignore = "needs a cluster"]
-async fn a_kill_after_a_failed_probe_is_not_blamed_on_the_chain() {
-    let api = cluster().await;
-    let probe = "[[backend.kubernetes.patches]]\ngroups = [\"validator\"]\n\
-                 patch.spec.containers = [{ name = \"*\", livenessProbe = \
-                 { tcpSocket.port = 9, initialDelaySeconds = 20, periodSeconds = 1 } }]";
-    let mut run = Run::start(&api, &four_devnodes("[[steps]]\nwait = \"5m\"\n", probe));
-    let cause = ["because its liveness probe failed", "Liveness probe failed: dial tcp"];
-    assert_infra_verdict(&mut run, "infra/container-killed", &cause).await;
-}

@@ -315,3 +315,26 @@ async fn pods_that_ignore_the_files_they_get_are_reported() {
 async fn pods_may_make_their_own_genesis() {
     finish(Run::start(&cluster().await, &own_genesis("none")), Verdict::Passed).await;
 }
+
+#[tokio::test]
+#[ignore = "needs a cluster, helm and chain binaries"]
+async fn a_kill_after_a_failed_probe_is_not_blamed_on_the_chain() {
+    let scenario = scenario("chart = \"./chart\"\n[[steps]]\nwait = \"5m\"\n");
+    let run = Run::start_with(&cluster().await, &scenario, |_, dir| {
+        write_chart(&dir.join("chart"), "1.0.0", "");
+        let probes =
+            "livenessProbe: { httpGet: { path: /wrong, port: rpc }, initialDelaySeconds: 20, periodSeconds: 1 }
+          readinessProbe:";
+        for template in fs_err::read_dir(dir.join("chart/templates")).unwrap().flatten() {
+            let text = fs_err::read_to_string(template.path()).unwrap();
+            fs_err::write(template.path(), text.replace("readinessProbe:", probes)).unwrap();
+        }
+    });
+    let finding = finish(run, Verdict::Infrastructure).await;
+    assert_eq!(finding["code"], "infra/container-killed", "{finding}");
+    let observed = finding["observed"].as_str().unwrap();
+    assert!(
+        observed.contains("Liveness probe failed: HTTP probe failed with statuscode: 404"),
+        "{finding}"
+    );
+}
