@@ -20,6 +20,8 @@ use crate::view::nodes::NodeId;
 const CAPACITY: usize = 1024;
 /// A node that uses this many times its earlier CPU time per block is busy with something other than blocks.
 const SPIN_FACTOR: u64 = 5;
+/// A node that gets at most this share of one CPU cannot be told from an idle one, whatever its blocks have cost.
+const IDLE_PERCENT: u64 = 2;
 /// The least CPU time that a block is assumed to take.
 const MIN_BLOCK_COST: Ms = Ms(5);
 /// After this many blocks, a node's start no longer dominates its average CPU time per block.
@@ -195,8 +197,15 @@ impl NodeWaits {
         }
         let used: u64 = waits.iter().map(|wait| wait.used.0).sum();
         let cost = self.block_costs.values().copied().reduce(|sum, cost| sum + cost);
-        let spins = cost.is_some_and(|cost| used / blocks.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR));
+        // A node that does not respond may have worked on the blocks that the chain has made meanwhile.
+        let worked_on = match node.polls().rpc_failure() {
+            Some(_) => blocks.max(view.chain.quorum_height().saturating_sub(first.height)),
+            None => blocks,
+        };
         let period = view.run.now().since(since);
+        let is_idle = used.saturating_mul(100) <= period.0.saturating_mul(IDLE_PERCENT);
+        let is_costly = |cost: Ms| used / worked_on.saturating_add(1) > cost.0.saturating_mul(SPIN_FACTOR);
+        let spins = !is_idle && cost.is_some_and(is_costly);
         // Early in a run, the cost per block includes the node's start, and is too high to show a livelock.
         let is_early = self.blocks_since_start(view, node_id) < WARM_UP_BLOCKS;
         let is_busy_without_blocks = is_early && blocks == 0 && Ms(used) > tolerable_delay(period);

@@ -265,6 +265,28 @@ fn a_waiting_node_is_starved_unless_it_spins_or_keeps_pace() {
 }
 
 #[test]
+fn a_starved_node_that_does_not_respond_is_not_taken_for_a_spinning_one() {
+    // Whether the chain goes on, and the CPU time that the node gets in each second. A block has cost it 5 ms.
+    for case @ (is_live, used, code) in [
+        (true, 50, "evidence/starved"),
+        (true, 400, "liveness/hang"),
+        (false, 15, "evidence/starved"),
+        (false, 50, "liveness/hang"),
+    ] {
+        let mut plan = plan(4);
+        plan.invariants.max_stall = Ms::secs(60);
+        let mut sim = Sim::up(&plan);
+        sim.run(100 * BLOCK);
+        (sim.live, sim.mode[0]) = (is_live, Mode::Unreachable(RpcFailure::Timeout));
+        for _ in 0..4 {
+            sim.run(1000);
+            wait_for_cpu(&mut sim, 900, used, 500);
+        }
+        assert_eq!(sim.codes(), [code], "{case:?}");
+    }
+}
+
+#[test]
 fn a_poll_excuses_a_timeout_if_it_is_late_by_more_than_a_fifth_of_it() {
     for (by, code) in [(200, "run/when"), (201, "evidence/starved")] {
         let mut sim = Sim::up(&plan_with_steps(1));
