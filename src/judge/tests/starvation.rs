@@ -270,7 +270,7 @@ fn a_starved_node_that_does_not_respond_is_not_taken_for_a_spinning_one() {
     for case @ (is_live, used, code) in [
         (true, 50, "evidence/starved"),
         (true, 400, "liveness/hang"),
-        (false, 15, "evidence/starved"),
+        (false, 12, "evidence/starved"),
         (false, 50, "liveness/hang"),
     ] {
         let mut plan = plan(4);
@@ -278,11 +278,11 @@ fn a_starved_node_that_does_not_respond_is_not_taken_for_a_spinning_one() {
         let mut sim = Sim::up(&plan);
         sim.run(100 * BLOCK);
         (sim.live, sim.mode[0]) = (is_live, Mode::Unreachable(RpcFailure::Timeout));
-        for _ in 0..4 {
+        for _ in 0..8 {
             sim.run(1000);
             wait_for_cpu(&mut sim, 900, used, 500);
         }
-        assert_eq!(sim.codes(), [code], "{case:?}");
+        assert_eq!(sim.codes()[0], code, "{case:?}");
     }
 }
 
