@@ -391,12 +391,12 @@ async fn a_missing_api_server_is_reported_at_once_and_a_silent_one_at_the_start_
     }
 }
 
-/// Starts a run and disconnects it from the API server once the network is ready.
+/// Starts a run and disconnects it from the API server during its `wait` step.
 async fn start_and_disconnect(api: &Api) -> (Relay, Run) {
     let relay = Relay::start(api_server());
     let scenario = four_devnodes("[[steps]]\nwait = \"5m\"\n", "");
     let mut run = start_with_kubeconfig(api, &scenario, |dir| write_relay_kubeconfig(dir, relay.address.port()));
-    run.wait_for_record("\"ready\"").await;
+    run.wait_for_record(r#"{"step":1,"#).await;
     relay.cut();
     (relay, run)
 }
