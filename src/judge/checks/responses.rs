@@ -13,8 +13,8 @@ use crate::draft::DraftFinding;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
-use crate::view::nodes::NodeId;
 use crate::view::nodes::polls::{MAX_GAP, describe_cause};
+use crate::view::nodes::{NodeId, NodeTrack};
 
 /// How long a node that no fault targets may fail RPC requests before it is reported. It exceeds the timeout of one
 /// request (two seconds).
@@ -146,6 +146,10 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
     let (code, mut timeout) = match streak.cause {
         RpcFailure::PortForward => (FindingCode::Infra(InfraCode::PortForward), reconnection),
         RpcFailure::NotSent => (FindingCode::Infra(InfraCode::Rpc), NOT_SENT_TIMEOUT),
+        RpcFailure::Opening if node.process().is_unsupervised() && is_every_node_disconnected(view) => (
+            FindingCode::Infra(InfraCode::PortForward),
+            SUPERVISOR_TIMEOUT.max(settle),
+        ),
         _ if node.process().is_unsupervised() => (
             FindingCode::Infra(InfraCode::AgentTimeout),
             SUPERVISOR_TIMEOUT.max(settle),
@@ -204,6 +208,12 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
     let expected = format!("{expected} at least every {timeout}{key}, as no active fault prevents it");
     let draft = DraftFinding::new(code, since, expected, observed).after_timeout(timeout);
     draft.on_node(node_id).at_height(node.polls().max_height()).into()
+}
+
+/// Returns whether several nodes are running and none can be reached. Their common path is then the likely cause.
+fn is_every_node_disconnected(view: &View) -> bool {
+    let running = || view.nodes.iter().filter(|node| node.process().alive() == Some(true));
+    running().count() > 1 && running().all(NodeTrack::is_disconnected)
 }
 
 /// Returns the obligations of a check that reads the status polls. The evaluations decide on a node that has responded,

@@ -48,6 +48,20 @@ fn a_silent_supervisor_is_reported_after_a_minute() {
 }
 
 #[test]
+fn supervisors_are_not_blamed_when_no_port_forward_opens() {
+    let mut sim = Sim::up(&plan(4));
+    for (index, node) in names(&[0, 1, 2, 3]).into_iter().enumerate() {
+        sim.push(Record::Supervisor { node, responds: false });
+        sim.mode[index] = Mode::Unreachable(RpcFailure::Opening);
+    }
+    sim.run(62_000);
+    let report = sim.tear_down();
+    let codes: Vec<_> = report.findings.iter().map(|finding| finding.code.to_string()).collect();
+    assert!(codes.iter().any(|code| code == "infra/port-forward"), "{codes:?}");
+    assert!(codes.iter().all(|code| code != "infra/agent-timeout"), "{codes:?}");
+}
+
+#[test]
 fn a_silent_supervisor_explains_a_slow_port_forward() {
     let mut sim = Sim::up(&plan(1));
     sim.push(Record::Supervisor {
