@@ -365,16 +365,18 @@ fn pull_secrets(options: &Options) -> Vec<Manifest> {
     options.settings.pull_secrets.iter().map(copy).collect()
 }
 
-/// Builds the namespace's ResourceQuota for the nodes, the relays, and a job or the observer. A replaced pod counts
-/// twice, because Kubernetes releases the old pod's share only some time after deleting it. CPU and memory are limited
-/// only by the scenario's `quota`, because an admission controller may add containers.
+/// Builds the namespace's ResourceQuota for the nodes, the relays, and a job or the observer. CPU and memory
+/// are limited only by the scenario's `quota`, because an admission controller may add containers.
 pub(crate) fn quota(specs: &[NodeSpec], options: &Options) -> Result<Manifest, InfraError> {
+    // Kubernetes releases a deleted object's share late, and charges even a request whose object already exists. A
+    // controller with a stale cache sends such requests, and so does a retry.
+    const HEADROOM: usize = 4;
     let claims: usize = match options.persistence {
-        Persistence::Volume => specs.iter().map(|spec| spec.volumes.len()).sum(),
+        Persistence::Volume => specs.iter().map(|spec| HEADROOM * spec.volumes.len()).sum(),
         Persistence::Memory | Persistence::Ephemeral => 0,
     };
     let hard = json!({
-        "pods": (2 * specs.len() + 1 + options.relay_pods).to_string(),
+        "pods": (HEADROOM * (specs.len() + 1 + options.relay_pods)).to_string(),
         "persistentvolumeclaims": claims.to_string(),
         "requests.storage": parse_quantity("storage", options.volume_size())?.times(claims).ceil().to_string(),
     });

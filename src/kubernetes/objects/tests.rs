@@ -472,17 +472,17 @@ fn pods_are_pinned_to_the_cluster_node_that_has_their_volumes() {
 }
 
 #[test]
-fn the_quota_leaves_room_to_replace_every_pod() {
+fn the_quota_leaves_room_for_objects_that_are_charged_several_times() {
     let specs = specs();
     let mut options = options(&specs);
     let hard = |options: &Options| quota(&specs, options).unwrap().value["spec"]["hard"].clone();
     assert_eq!(
         hard(&options),
         json!({
-            // Two nodes, their replacements and a spare pod.
-            "pods": "5",
-            "persistentvolumeclaims": "2",
-            "requests.storage": "2048Mi",
+            // Four times two nodes and a spare pod.
+            "pods": "12",
+            "persistentvolumeclaims": "8",
+            "requests.storage": "8192Mi",
             // From the scenario's settings.
             "requests.cpu": "8",
             "services": "9",
@@ -491,7 +491,7 @@ fn the_quota_leaves_room_to_replace_every_pod() {
     options.settings.quota.clear();
     options.settings.storage = Some("10Gi".into());
     assert_eq!(hard(&options)["requests.cpu"], Value::Null);
-    assert_eq!(hard(&options)["requests.storage"], "20480Mi");
+    assert_eq!(hard(&options)["requests.storage"], "81920Mi");
     options.settings.storage = Some("much".into());
     assert!(quota(&specs, &options).unwrap_err().to_string().contains("much"));
 }

@@ -346,8 +346,8 @@ fn the_in_cluster_observer_complies_with_the_policy() {
     let sets = objects.iter().filter(|object| object["kind"] == "StatefulSet").count();
     assert_eq!(
         quota["spec"]["hard"]["pods"],
-        (2 * sets - 1).to_string(),
-        "the quota must allow for the observer, and for each node and its replacement"
+        (4 * sets).to_string(),
+        "the quota must allow four times for the observer and each node"
     );
 }
 
