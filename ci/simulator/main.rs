@@ -12,9 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-use trialnet_engine::backend::{
-    BoxFuture, Deployer, LinkState, Links, NodeOps, Nodes, ProcessOp, Teardown, unsupported,
-};
+use trialnet_backend::{BoxFuture, Deployer, LinkState, Links, NodeOps, Nodes, ProcessOp, Teardown, unsupported};
 use trialnet_engine::{Cancel, Keep, Setup};
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::InfraError;
@@ -27,7 +25,7 @@ use trialnet_rpc::endpoint::Endpoint;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    trialnet_agent::host::raise_file_limit();
+    trialnet_host::resources::raise_file_limit();
     let mut args = std::env::args_os().skip(1).map(PathBuf::from);
     let file = args.next().ok_or("usage: trialnet-simulator SCENARIO RUN_DIR")?;
     let options = trialnet_scenario::Options {

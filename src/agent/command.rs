@@ -6,9 +6,9 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+use trialnet_host::binary::AGENT_PATH;
 use trialnet_observer::pod::FindClient;
 
-use crate::binary::AGENT_PATH;
 use crate::data::large_files;
 use crate::net::{client, file_server, gateway, monitor, policy_probe, relay};
 use crate::process::{shim, stress};

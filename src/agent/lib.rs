@@ -3,15 +3,12 @@
 //!
 //! They are separate processes so that they outlive trialnet, and can revert their faults when the [`lease`] expires.
 
-pub mod binary;
 pub mod command;
 pub mod data;
-pub mod host;
 pub mod lease;
 pub mod net;
 pub mod node_agent;
 pub mod process;
-pub mod registry;
 pub mod runner;
 pub mod supervise;
 pub mod wire;
@@ -20,16 +17,7 @@ use std::io::{self, Write as _};
 use std::process::{Command, ExitCode};
 
 use tokio::signal::unix::{SignalKind, signal};
-
-/// The environment variable that holds the run ID in every process of a run. Used to find leftover processes.
-pub const RUN_VARIABLE: &str = trialnet_model::env::RUN;
-
-/// The environment variable that names the node to which a process belongs.
-pub const NODE_VARIABLE: &str = "TRIALNET_NODE";
-
-/// The environment variable that names the local node in which a command runs. Unlike [`NODE_VARIABLE`], it does not
-/// subject the process to the node's faults.
-pub const COMMAND_VARIABLE: &str = "TRIALNET_COMMAND_IN";
+use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
 
 /// The environment variable in which the supervisor names the component (one process of a node) that it starts.
 pub const COMPONENT_VARIABLE: &str = "TRIALNET_COMPONENT";

@@ -11,7 +11,6 @@ pub(crate) mod pipelines;
 #[cfg(target_os = "linux")]
 pub(crate) mod pods;
 pub mod process_group;
-pub mod process_table;
 pub(crate) mod secrets;
 pub mod shim;
 pub mod stress;

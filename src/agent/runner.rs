@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::Instant;
+use trialnet_host::RUN_VARIABLE;
+use trialnet_host::process_table;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput, Exit, format_command};
@@ -27,11 +29,10 @@ use trialnet_model::sync::lock;
 use trialnet_tasks as tasks;
 
 pub use self::pod::{JobRequest, JobSpec};
-use crate::RUN_VARIABLE;
 use crate::process::assertions::{AssertionPipe, SHARED_MEMORY};
+use crate::process::launch;
 use crate::process::process_group::{self, Signals};
 use crate::process::secrets;
-use crate::process::{launch, process_table};
 use crate::wire::{Connection, Helper};
 
 /// The subcommand that starts the runner.

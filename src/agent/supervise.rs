@@ -26,7 +26,7 @@ use tokio::runtime::{Builder, Handle};
 
 /// Runs a supervisor's `main` future on this thread. `main` gets a second runtime, on which the link proxies run.
 fn run_main_loop<T>(main: impl AsyncFnOnce(Handle) -> io::Result<T>) -> io::Result<T> {
-    crate::host::raise_file_limit();
+    trialnet_host::resources::raise_file_limit();
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let proxies = Builder::new_multi_thread()
         .worker_threads(1)

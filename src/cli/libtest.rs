@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use trialnet_agent::binary::find_program;
+use trialnet_host::binary::find_program;
 use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_model::definition::spec::Program;
 use trialnet_model::plan::secrets;

@@ -184,7 +184,7 @@ impl std::io::Write for LogLine {
 /// If threads cannot be created.
 pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     // A probe of a large network opens hundreds of connections at once.
-    trialnet_agent::host::raise_file_limit();
+    trialnet_host::resources::raise_file_limit();
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -241,7 +241,7 @@ async fn handle_signals(mut streams: Vec<(&'static str, Signals)>, ui: &Ui, canc
 /// Returns the message for an immediate exit on the third signal. It lists the resources that may be left behind.
 fn forced_exit_message() -> String {
     let me = std::process::id();
-    let ours = (trialnet_agent::registry::list_runs().into_iter()).filter(|entry| entry.owner.pid == me);
+    let ours = (trialnet_host::registry::list_runs().into_iter()).filter(|entry| entry.owner.pid == me);
     let runs = ours.map(|entry| {
         let resources = match &entry.cluster {
             Some(cluster) => match &cluster.created {

@@ -11,7 +11,7 @@ use itertools::Itertools as _;
 use reqwest::{RequestBuilder, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use trialnet_agent::registry;
+use trialnet_host::registry;
 use trialnet_model::error::{Context as _, InfraCode};
 use trialnet_model::plan::secrets;
 use trialnet_model::{env, json};

@@ -139,7 +139,7 @@ impl LiveRun {
     pub(crate) fn identify_sender(&self, pid: Option<u32>) -> Sender {
         let Some(pid) = pid else { return Sender::External };
         for (run, _) in &self.networks {
-            if trialnet_agent::process::process_table::is_in_run(pid, run) {
+            if trialnet_host::process_table::is_in_run(pid, run) {
                 return Sender::Step;
             }
         }

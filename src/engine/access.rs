@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use trialnet_backend::Nodes;
 use trialnet_model::NodeName;
 use trialnet_model::error::with_causes;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_rpc::endpoint::{Endpoint, NodeAccess};
 use trialnet_template::Variables;
 
-use crate::backend::Nodes;
 use crate::dispatcher::EngineHandle;
 use crate::logs::record_assertions;
 

@@ -8,6 +8,7 @@ use std::sync::Mutex;
 
 use itertools::Itertools as _;
 use serde_json::Value;
+use trialnet_backend::Deployer;
 use trialnet_chain::definition::job_at_version;
 use trialnet_chain::{Chain, JobOutputs};
 use trialnet_model::definition::Job;
@@ -20,7 +21,6 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Action, Condition, Ms, Plan, Step};
 use trialnet_tasks::try_join_all;
 
-use crate::backend::Deployer;
 use crate::dispatcher::EngineHandle;
 
 type Config = BTreeMap<String, Value>;
@@ -158,7 +158,7 @@ fn depends_on_versions(step: &Step) -> bool {
         // The binary of a supervised node is its launcher, and the step states the version.
         Action::Upgrade(upgrade) => !upgrade.supervised,
         Action::Membership(_) => true,
-        Action::Expect(expect) => matches!(expect.condition, Condition::Version { .. }),
+        Action::Expect(expect) => matches!(expect.condition, Condition::Version(_)),
         _ => step
             .change
             .as_ref()

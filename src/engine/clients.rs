@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use trialnet_backend::NodeOps;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::clients::KubeService;
 use trialnet_model::{NodeName, Plan};
 use trialnet_rpc::endpoint::{Endpoint, NodeAccess};
 use trialnet_template::Variables;
 
-use crate::backend::NodeOps;
 use crate::network::Network;
 
 /// Finds the addresses at which commands and other programs on the host reach the nodes and services.

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use tokio::time::timeout;
+use trialnet_backend::{NodeOps, ProcessOp};
 use trialnet_chain::definition::conversion::start_with_conversion;
 use trialnet_chain::variables::NetworkVariables;
 use trialnet_chain::{Chain, RPC};
@@ -19,7 +20,6 @@ use trialnet_tasks::try_join_all;
 use trialnet_template::Variables;
 
 use crate::access;
-use crate::backend::{NodeOps, ProcessOp};
 use crate::copy_files::copy_files;
 use crate::dispatcher::EngineHandle;
 use crate::network::RPC_TIMEOUT;

@@ -1,11 +1,10 @@
 //! Copies files from one node to others, through the backend.
 
+use trialnet_backend::Volumes;
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::files::progress::Progress;
 use trialnet_tasks::try_join_all;
-
-use crate::backend::Volumes;
 
 /// Replaces the files at `paths` in the nodes `to`, which are down, with those of the node `from`, one part at a time.
 pub(crate) async fn copy_files(

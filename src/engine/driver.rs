@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use trialnet_backend::{Deployer, NodeOps, Nodes, Teardown};
 use trialnet_chain::Chain;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
@@ -30,7 +31,6 @@ use trialnet_rpc::endpoint::Dialer;
 use trialnet_state::Session;
 use trialnet_tasks as tasks;
 
-use crate::backend::{Deployer, NodeOps, Nodes, Teardown};
 use crate::blocks::{check_first_block_time, mine_first_block, no_blocks, start_block_requests, warm_up};
 use crate::clients::{self, HostClients};
 use crate::closing::{ClosingAudit, diagnose, shut_down};

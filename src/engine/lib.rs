@@ -9,7 +9,6 @@
 //! step.
 
 mod access;
-pub mod backend;
 mod before_stop;
 mod binaries;
 mod blocks;
@@ -51,6 +50,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use trialnet_backend::Deployer;
 use trialnet_chain::Chain;
 use trialnet_model::record::{Event, Record};
 use trialnet_model::verdict::Report;
@@ -59,7 +59,6 @@ use trialnet_observer::clock::Clock;
 use trialnet_tasks as tasks;
 use trialnet_tasks::join_all;
 
-use crate::backend::Deployer;
 pub use crate::control::{AcceptedStep, Control, ControlOptions};
 use crate::coordinator::Coordinator;
 use crate::dispatcher::Dispatcher;

@@ -8,19 +8,21 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
+use trialnet_backend::Nodes;
 use trialnet_chain::Chain;
 use trialnet_model::definition::spec::NodeSpec;
+use trialnet_model::error::InfraError;
 use trialnet_model::plan::command::ExecOutput;
 use trialnet_model::plan::secrets::{self, Secrets};
 use trialnet_model::record::Record;
 use trialnet_model::record::assertions;
+use trialnet_model::series::{Counter, Series};
 use trialnet_model::sync::lock;
 use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Step, Window};
 use trialnet_observer::clock::Clock;
-use trialnet_observer::logs::{Gaps, Reader, Source};
+use trialnet_observer::logs::{Gaps, LineCounter, Reader, Source};
 use trialnet_tasks::join_all;
 
-use crate::backend::Nodes;
 use crate::dispatcher::EngineHandle;
 
 /// The least timeout for fetching and searching all log lines that the nodes have written so far.
@@ -57,6 +59,8 @@ struct Search {
     has_expectation: bool,
     /// The length of each file, in bytes, when the last step other than an expectation began.
     lengths_at_last_action: BTreeMap<PathBuf, u64>,
+    /// Those lengths when each expectation began, by its step. A later action may begin before it reads them.
+    lengths_at_expectation: BTreeMap<usize, BTreeMap<PathBuf, u64>>,
 }
 
 impl Search {
@@ -75,7 +79,9 @@ impl Search {
         let mut added = Vec::new();
         for source in &mut self.sources {
             // An upgrade waits for the line with which a node halts.
-            if matches!(step.action, Action::Upgrade(_)) && !source.patterns.is_empty() {
+            if matches!(step.action, Action::Upgrade(_)) && !source.patterns.is_empty()
+                || counts_lines(step, &source.node)
+            {
                 self.nodes.insert(source.node.clone());
             }
             let Some(pattern) = expected_pattern(step, &source.node) else {
@@ -117,6 +123,20 @@ fn expected_pattern<'a>(step: &'a Step, node: &NodeName) -> Option<&'a LogPatter
         }) if nodes.as_ref().is_none_or(|nodes| nodes.contains(node)) => Some(pattern),
         _ => None,
     }
+}
+
+/// Whether a step counts lines in a node's log.
+fn counts_lines(step: &Step, node: &NodeName) -> bool {
+    let Action::Expect(Expect {
+        condition: Condition::Series(tested),
+        nodes,
+        ..
+    }) = &step.action
+    else {
+        return false;
+    };
+    matches!(tested.series, Series::Counter(Counter::LogLines(_)))
+        && nodes.as_ref().is_none_or(|nodes| nodes.contains(node))
 }
 
 /// Records the first assertion of each kind that a command has reported, as a line in the log of `node`.
@@ -196,6 +216,13 @@ impl Logs {
         search.lengths_at_last_action = search.sources.iter().filter_map(measure).collect();
     }
 
+    /// Notes from where the expectation `step`, which begins now, counts lines.
+    pub(super) fn mark_expectation(&self, step: usize) {
+        let mut search = lock(&self.search);
+        let lengths = search.lengths_at_last_action.clone();
+        search.lengths_at_expectation.insert(step, lengths);
+    }
+
     /// Extends the search for a step that was sent during the run, and searches the existing lines for its pattern.
     pub(super) async fn add_step(&self, step: &Step) {
         let reader = {
@@ -244,6 +271,29 @@ impl Logs {
             }
             tokio::time::sleep(TRIGGER_INTERVAL.duration()).await;
         }
+    }
+
+    /// Returns a counter for each log of `node`, of the matching lines since the last action before `step` began. With
+    /// `None`, it counts all.
+    pub(super) fn line_counters(&self, node: &str, pattern: &LogPattern, step: Option<usize>) -> Vec<LineCounter> {
+        let search = lock(&self.search);
+        let lengths = step.and_then(|step| search.lengths_at_expectation.get(&step));
+        let mut counters = Vec::new();
+        for source in search.sources.iter().filter(|source| source.node == node) {
+            let earlier = lengths.and_then(|lengths| lengths.get(&source.path));
+            let source = Source {
+                patterns: vec![pattern.clone()],
+                secrets: secrets_to_unmask(),
+                ..source.clone()
+            };
+            counters.push(LineCounter::new(source, earlier.copied().unwrap_or(0)));
+        }
+        counters
+    }
+
+    /// Waits until the log files of `node` have all lines that it has written so far.
+    pub(super) async fn fetch(&self, node: &str) -> Result<(), InfraError> {
+        self.backend.sync_logs(node).await
     }
 
     pub(super) fn stop(&self) {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use tokio_util::sync::CancellationToken;
+use trialnet_backend::NodeOps;
 use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
 use trialnet_chain::{Chain, RPC};
 use trialnet_judge::StepOutcome;
@@ -20,7 +21,6 @@ use trialnet_tasks as tasks;
 use trialnet_template::Variables;
 
 use crate::access;
-use crate::backend::NodeOps;
 use crate::clients::HostClients;
 use crate::dispatcher::EngineHandle;
 use crate::faults::FaultController;
@@ -203,8 +203,10 @@ impl Network {
     }
 
     pub(crate) fn record_step(&self, step: usize, state: StepState) {
-        if state == StepState::Began && !self.plan.steps[step].is_expectation() {
-            self.logs.mark_action();
+        match state {
+            StepState::Began if self.plan.steps[step].is_expectation() => self.logs.mark_expectation(step),
+            StepState::Began => self.logs.mark_action(),
+            _ => {}
         }
         self.engine.record(Record::Step { step, state });
     }

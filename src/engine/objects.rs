@@ -5,6 +5,7 @@ mod releases;
 use std::sync::Mutex;
 
 use itertools::Itertools as _;
+use trialnet_backend::{Deployer, Namespace, Objects, unsupported};
 use trialnet_chain::definition::RenderedGroup;
 use trialnet_chain::variables::NetworkVariables;
 use trialnet_chain::{Chain, JobOutputs};
@@ -16,7 +17,6 @@ use trialnet_model::{Action, Plan, Step};
 use trialnet_template::Variables;
 
 use self::releases::ReleaseValues;
-use crate::backend::{Deployer, Namespace, Objects, unsupported};
 
 /// The values of the variables that only the templates of objects have.
 #[derive(Default)]

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
+use trialnet_backend::{Deployer, Observer};
 use trialnet_chain::definition::differing::draw_settings;
 use trialnet_chain::definition::service::service_layout;
 use trialnet_chain::variables::NetworkVariables;
@@ -29,7 +30,6 @@ use trialnet_observer::pod::{ClientSource, Settings as ObserverSettings};
 use trialnet_state::{Manifest, hash_copied_genesis, restore_genesis};
 use trialnet_tasks::try_join_all;
 
-use crate::backend::{Deployer, Observer};
 use crate::binaries::{BinaryVersions, Questions};
 use crate::dispatcher::EngineHandle;
 use crate::links::all_links;
@@ -476,7 +476,7 @@ pub(crate) const fn tested_query(step: &Step) -> Option<Query> {
     let Action::Expect(expect) = &step.action else {
         return None;
     };
-    expect.condition.tested_query()
+    expect.condition.traits().query
 }
 
 /// Returns the node names by validator address, in upper-case hex.

@@ -16,6 +16,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use trialnet_backend::NodeOps;
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::link::Handshakes;
 use trialnet_model::record::FaultState;
@@ -29,7 +30,6 @@ pub(crate) use self::nodes::StartFailure;
 pub(crate) use self::packets::ActiveRules;
 pub(crate) use self::ports::PortCheck;
 pub(crate) use self::services::ServiceProbe;
-use crate::backend::NodeOps;
 
 /// The timeout for verifying a fault's effect. It also applies to reverts that need no node to start up, such as
 /// restoring links or resuming paused processes.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use tokio::time::timeout;
+use trialnet_backend::{Nodes, ProcessOp};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
 use trialnet_model::{NodeName, Plan, STOP_GRACE, StopLimits};
 
-use crate::backend::{Nodes, ProcessOp};
 use crate::dispatcher::EngineHandle;
 
 /// Stops the nodes of one network. It also works after the records of a held run have ended.

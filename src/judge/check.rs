@@ -1,6 +1,7 @@
 //! The interface of a check.
 
 use trialnet_model::record::Record;
+use trialnet_model::verdict::MandatoryCheck;
 use trialnet_model::{Invariant, Ms};
 
 use crate::ledger::Ledger;
@@ -12,18 +13,18 @@ use crate::view::View;
 pub(crate) enum CheckId {
     /// An invariant, which a scenario can disable.
     Invariant(Invariant),
-    /// A check with this name that a scenario cannot disable.
-    Mandatory(&'static str),
+    /// A check that a scenario cannot disable.
+    Mandatory(MandatoryCheck),
     /// The expectation of the step with this index, and its finding code.
     Expectation(usize, &'static str),
 }
 
 impl CheckId {
-    pub(crate) const FAULTS: Self = Self::Mandatory("faults");
-    pub(crate) const RECOVERY: Self = Self::Mandatory("recovery");
-    pub(crate) const RPC: Self = Self::Mandatory("rpc");
-    pub(crate) const STEPS: Self = Self::Mandatory("steps");
-    pub(crate) const TRANSACTIONS: Self = Self::Mandatory("transactions");
+    pub(crate) const FAULTS: Self = Self::Mandatory(MandatoryCheck::Faults);
+    pub(crate) const RECOVERY: Self = Self::Mandatory(MandatoryCheck::Recovery);
+    pub(crate) const RPC: Self = Self::Mandatory(MandatoryCheck::Rpc);
+    pub(crate) const STEPS: Self = Self::Mandatory(MandatoryCheck::Steps);
+    pub(crate) const TRANSACTIONS: Self = Self::Mandatory(MandatoryCheck::Transactions);
 
     pub(crate) const fn invariant(self) -> Option<Invariant> {
         match self {

@@ -18,14 +18,16 @@ mod rule;
 mod series;
 mod service;
 pub(crate) mod step_text;
+mod whole_load;
 pub(crate) mod window;
 
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::quorum::ConsensusModel;
+use trialnet_model::record::load::LoadGoal;
 use trialnet_model::record::{Phase, Record, StepState};
-use trialnet_model::verdict::Class;
+use trialnet_model::verdict::{Class, MandatoryCheck};
 use trialnet_model::{Action, Condition, Ms, Window};
 
 use crate::check::{Check, CheckId};
@@ -39,6 +41,7 @@ use crate::expect::load_goals::LoadRule;
 use crate::expect::rule::{Decision, Rule};
 use crate::expect::service::ServiceResponses;
 use crate::expect::step_text::unfinished_step_draft;
+use crate::expect::whole_load::WholeLoadRule;
 use crate::expect::window::Evaluator;
 use crate::ledger::{Evaluation, Ledger, Subject};
 use crate::obligations::{Obligation, Obligations, whole_network};
@@ -66,7 +69,12 @@ fn rule_of(view: &View, step: usize) -> Option<Box<dyn Rule>> {
         Action::Expect(expect) => match (&expect.condition, expect.window) {
             (Condition::Halt { of }, window) => Box::new(HaltRule::new(view, of, began, window)),
             (Condition::Recovery { of }, window) => Box::new(RecoveryRule::new(of, began, window)),
-            (Condition::Load { of, goal }, Window::For(time)) => Box::new(LoadRule::new(of, *goal, began, time)),
+            (Condition::Load { of, goal }, window) => match (*goal, window) {
+                (LoadGoal::Committed(_), Window::Within(time)) => Box::new(WholeLoadRule::new(of, *goal, began, time)),
+                (_, Window::Within(time)) => Box::new(LoadRule::within(view, of, *goal, began, time)),
+                (_, Window::For(time)) => Box::new(LoadRule::new(of, *goal, began, time)),
+                (_, Window::Now | Window::Never) => Box::new(WholeLoadRule::new(of, *goal, began, Ms(0))),
+            },
             (Condition::Packet { state, .. }, window) => Box::new(Evaluator::new(
                 Attempts::of_packet(step, expect, *state),
                 step,
@@ -97,6 +105,8 @@ struct Decided {
     at: Ms,
     check: CheckId,
     outcome: StepOutcome,
+    /// The description of the condition, with its templates rendered.
+    condition: String,
     /// The subjects on which the expectation was met; empty if it has a finding.
     subjects: Vec<Subject>,
 }
@@ -207,6 +217,16 @@ impl Expectations {
         self.open.keys().copied()
     }
 
+    /// Describes what a step has tested, if the description has templates before the engine has rendered them.
+    pub(crate) fn rendered(&self, view: &View, step: usize) -> Option<String> {
+        let rendered = match self.decided.get(&step) {
+            Some(decided) => decided.condition.clone(),
+            None => self.open.get(&step)?.define().1,
+        };
+        let (_, planned) = rule_of(view, step)?.define();
+        (planned != rendered && (planned.contains("{{") || planned.contains("{%"))).then_some(rendered)
+    }
+
     pub(crate) fn decided_at(&self, step: usize) -> Option<Ms> {
         self.decided.get(&step).map(|decided| decided.at)
     }
@@ -244,7 +264,7 @@ impl Expectations {
         let draft = DraftFinding::new(FindingCode::EvidenceNoProgress, ready, expected, observed)
             .at_height(view.chain.quorum_height());
         Some(Obligations::new(
-            CheckId::Mandatory("progress"),
+            CheckId::Mandatory(MandatoryCheck::Progress),
             whole_network(vec![draft]),
         ))
     }
@@ -301,6 +321,7 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, ledge
                 at,
                 check,
                 outcome: StepOutcome::Met(observed),
+                condition,
                 subjects,
             };
         }
@@ -339,6 +360,7 @@ fn conclude(view: &View, step: usize, rule: &dyn Rule, decision: Decision, ledge
         at,
         check,
         outcome,
+        condition,
         subjects: Vec::new(),
     }
 }

@@ -1,9 +1,10 @@
 //! Computes the transactions and rates of a load for any period.
 
-mod goals;
+pub(crate) mod goals;
 mod limits;
 mod periods;
 mod ramp;
+mod totals;
 
 use trialnet_model::record::load::LoadCounts;
 use trialnet_model::{Action, Load, Ms};
@@ -42,6 +43,19 @@ impl<'a> LoadView<'a> {
 
     pub(crate) fn find(view: &'a View, id: &str) -> Option<Self> {
         Self::all(view).find(|load| load.load.id == id)
+    }
+
+    pub(crate) const fn start(&self) -> Ms {
+        self.start
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.step.is_running()
+    }
+
+    /// Returns when the load's duration is over; `None` if it lasts as long as the steps.
+    pub(crate) fn planned_end(&self) -> Option<Ms> {
+        Some(self.start + self.load.duration?)
     }
 
     /// Returns the time up to which the load's totals are known.

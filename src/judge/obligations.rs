@@ -218,7 +218,8 @@ impl Obligations {
     const fn name(&self) -> &'static str {
         match self.check {
             CheckId::Invariant(invariant) => invariant.as_str(),
-            CheckId::Mandatory(name) | CheckId::Expectation(_, name) => name,
+            CheckId::Mandatory(check) => check.as_str(),
+            CheckId::Expectation(_, code) => code,
         }
     }
 }

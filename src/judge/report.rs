@@ -127,6 +127,7 @@ impl Judge {
         StepReport {
             index: step.index,
             title: step_title(step),
+            rendered: self.checks.expectations.rendered(view, step.index),
             state,
             began_ms: since_ready(view, began),
             ended_ms: since_ready(view, ended),

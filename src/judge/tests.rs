@@ -461,7 +461,7 @@ impl Sim {
 
     fn repeat_tested_queries(&mut self) {
         let is_tested = |step: &Step| match &step.action {
-            Action::Expect(expect) => expect.condition.tested_query().is_some(),
+            Action::Expect(expect) => expect.condition.traits().query.is_some(),
             _ => false,
         };
         if !self.at.is_multiple_of(1000) || !self.plan.steps.iter().any(is_tested) {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use itertools::Itertools as _;
 use tokio::sync::mpsc;
-use trialnet_engine::backend::{BoxFuture, Deployer, Namespace, NodeOps, Observer, Teardown};
+use trialnet_backend::{BoxFuture, Deployer, Namespace, NodeOps, Observer, Teardown};
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;

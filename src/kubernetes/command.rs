@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
-use trialnet_agent::RUN_VARIABLE;
+use trialnet_host::RUN_VARIABLE;
 use trialnet_tasks as tasks;
 
 use crate::limit::Limit;

@@ -27,7 +27,7 @@ pub(crate) use inspect::read_entry_point;
 use itertools::Itertools as _;
 pub use load::{check_loading, copy_from_host, load};
 use sha2::{Digest as _, Sha256};
-use trialnet_agent::binary::{AGENT_PATH, find_program};
+use trialnet_host::binary::{AGENT_PATH, find_program};
 use trialnet_model::definition::spec::Program;
 use trialnet_model::env::XDG_CACHE_HOME;
 use trialnet_model::error::{BoxError, InfraCode, InfraError};

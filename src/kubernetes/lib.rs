@@ -63,5 +63,5 @@ fn state_dir() -> std::io::Result<PathBuf> {
         std::fs::create_dir_all(&directory).map(|()| directory)
     }
     #[cfg(not(test))]
-    trialnet_agent::registry::state_dir()
+    trialnet_host::registry::state_dir()
 }

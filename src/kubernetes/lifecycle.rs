@@ -10,7 +10,7 @@ pub mod reaper;
 pub(crate) mod rescue;
 pub mod teardown;
 
-use trialnet_agent::registry::GcReport;
+use trialnet_host::registry::GcReport;
 
 /// Builds a `trialnet gc` report: the resources that remain (`left`), or the success message `done` if none do.
 fn report(done: String, left: Vec<String>) -> GcReport {

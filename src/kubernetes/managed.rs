@@ -26,8 +26,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use futures::FutureExt as _;
 use tokio::sync::{OnceCell, mpsc};
-use trialnet_agent::binary::AGENT_PATH;
-use trialnet_engine::backend::{BoxFuture, Deployer, Namespace, NodeOps, Observer, Teardown};
+use trialnet_backend::{BoxFuture, Deployer, Namespace, NodeOps, Observer, Teardown};
+use trialnet_host::binary::AGENT_PATH;
 use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
@@ -449,6 +449,7 @@ impl Namespace for Kubernetes {
     fn check_objects<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let env = self.environment().await?;
+            env.user_objects.pin(change)?;
             env.user_objects.check(env, change).await
         })
     }

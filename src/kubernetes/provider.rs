@@ -12,7 +12,7 @@ use kube::config::Kubeconfig;
 pub use requests::{API_SERVER_TIMEOUT, server_version, supported_version};
 pub(crate) use requests::{is_absent, wait_until_absent, with_retries};
 use sha2::{Digest as _, Sha256};
-use trialnet_agent::registry::ClusterLocation;
+use trialnet_host::registry::ClusterLocation;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Provider};
 use trialnet_tasks as tasks;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use itertools::Itertools as _;
 use trialnet_agent::net::proxy::unknown_link;
-use trialnet_engine::backend::{
+use trialnet_backend::{
     BoxFuture, Clocks, ClusterFaults, Disks, Dns, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes,
     Objects, Pods, ProcessOp, Stressors, Volumes,
 };

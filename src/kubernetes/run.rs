@@ -329,7 +329,7 @@ impl Run {
             .pods()
             .and_then(|pods| pods.watcher.with_view(|view| view.eviction()));
         let directories = vec![self.options.run_dir.clone()];
-        trialnet_agent::host::check(directories, None).await.or(evicted)
+        trialnet_host::resources::check(directories, None).await.or(evicted)
     }
 
     /// Ends the run's background tasks, so that pod exits and deletions during teardown are not reported.

@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::UdpSocket;
 use trialnet_agent::net::relay::forward_udp;
-use trialnet_engine::backend::{BoxFuture, Clients, unsupported};
+use trialnet_backend::{BoxFuture, Clients, unsupported};
 use trialnet_model::Ms;
 use trialnet_model::definition::spec::{Addresses, NodeRequest};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};

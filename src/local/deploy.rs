@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use trialnet_agent::host;
 use trialnet_agent::net::proxy::LinkDef;
 use trialnet_agent::runner::{self, Task, TaskOutput};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use trialnet_agent::wire::Helper;
-use trialnet_engine::backend::{BoxFuture, Deployer, NodeOps, Teardown};
+use trialnet_backend::{BoxFuture, Deployer, NodeOps, Teardown};
+use trialnet_host::resources;
 use trialnet_model::Plan;
 use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, Port, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
@@ -204,7 +204,7 @@ impl Deployer for Local {
             let mut directories = vec![options.run_dir.clone(), options.logs(), options.homes()];
             directories.extend(lock(&self.shared.nodes).keys().map(|node| options.home(node)));
             let supervisor = self.shared.supervisor.get().map(Helper::pid);
-            host::check(directories, supervisor).await
+            resources::check(directories, supervisor).await
         })
     }
 

@@ -8,7 +8,7 @@ use trialnet_agent::data::disk::probe;
 use trialnet_agent::data::disk::server::{DiskRequest, SUBCOMMAND};
 use trialnet_agent::supervise::protocol::NodeDef;
 use trialnet_agent::wire::Helper;
-use trialnet_engine::backend::{BoxFuture, Disks, unsupported};
+use trialnet_backend::{BoxFuture, Disks, unsupported};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};

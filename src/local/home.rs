@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use trialnet_agent::binary::{find_program, is_executable};
 use trialnet_agent::data::{files, large_files};
-use trialnet_agent::{NODE_VARIABLE, RUN_VARIABLE};
+use trialnet_host::binary::{find_program, is_executable};
+use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
 use trialnet_model::definition::spec::{Content, NodeSpec, Program};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::files::confined::ConfinedDir;

@@ -35,15 +35,16 @@ use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::task::JoinSet;
-use trialnet_agent::host::{self, OomKills};
+use trialnet_agent::data;
 use trialnet_agent::net::proxy::PortProxies;
 use trialnet_agent::process::cpu_wait::CpuWaitMeter;
-use trialnet_agent::process::process_table::{self, ProcessId};
 use trialnet_agent::process::usage::UsageMeter;
 use trialnet_agent::supervise::local::protocol::{LocalRequest, SUBCOMMAND, Setup};
 use trialnet_agent::supervise::protocol::Event;
 use trialnet_agent::wire::Helper;
-use trialnet_agent::{data, registry};
+use trialnet_host::process_table::{self, ProcessId};
+use trialnet_host::registry;
+use trialnet_host::resources::{self, OomKills};
 use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::record::process::ProcessUsage;
@@ -359,7 +360,7 @@ impl Shared {
     fn on_node_event(&self, node: &str, event: NodeEvent) {
         // Any exit status counts: a launcher script hides that its child was killed.
         if matches!(event, NodeEvent::Exited { requested: false, .. }) && lock(&self.oom_kills).poll() {
-            self.record(host::oom_killed(Some(node)).into());
+            self.record(resources::oom_killed(Some(node)).into());
         }
         // Record the event before updating the state, so that it precedes any record that follows from it.
         self.record(Record::Node {
@@ -393,7 +394,7 @@ impl Shared {
         *lock(&self.homes_open) = false;
         // Report before any slow work, so that the unreachable nodes are not blamed on the chain.
         if lock(&self.oom_kills).poll() {
-            self.record(host::oom_killed(None).into());
+            self.record(resources::oom_killed(None).into());
         }
         self.record(error.into());
         for left in self.sweep(false) {

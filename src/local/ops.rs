@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use trialnet_agent::binary::running::hash_executables;
 use trialnet_agent::data::{corrupt, files, snapshots};
 use trialnet_agent::net::proxy::LinkRateLimit;
 use trialnet_agent::runner::{self, Task};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_engine::backend::{
+use trialnet_backend::{
     BoxFuture, Clocks, LinkState, Links, Nodes, ProcessOp, Volumes, unknown_component, unsupported,
 };
+use trialnet_host::binary::running::hash_executables;
 use trialnet_model::NodeName;
 use trialnet_model::definition::spec::Component;
 use trialnet_model::error::{InfraCode, InfraError};
@@ -144,7 +144,7 @@ impl Nodes for Local {
             let component = found.ok_or_else(|| unknown_component(node, component))?;
             let home = options.home(node);
             let mut env: BTreeMap<_, _> = component.env.clone().into_iter().chain(exec.env.clone()).collect();
-            env.insert(trialnet_agent::COMMAND_VARIABLE.to_owned(), node.to_owned());
+            env.insert(trialnet_host::COMMAND_VARIABLE.to_owned(), node.to_owned());
             let task = Task {
                 binary: home::resolve_binary(&component.program, &options.exe)?,
                 aliases: component.program.aliases(),

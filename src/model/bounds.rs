@@ -20,6 +20,24 @@ pub struct Bounds {
 }
 
 impl Bounds {
+    /// Returns the bounds that admit only `value`.
+    #[must_use]
+    pub const fn exactly(value: u64) -> Self {
+        Self {
+            at_least: Some(value),
+            at_most: Some(value),
+        }
+    }
+
+    /// Describes the bounds, and a single value as only its number.
+    #[must_use]
+    pub fn to_short_string(self) -> String {
+        match self.at_least {
+            Some(only) if self.at_least == self.at_most => only.to_string(),
+            _ => self.to_string(),
+        }
+    }
+
     /// Returns whether `value` is within the bounds.
     #[must_use]
     pub fn contains(self, value: u64) -> bool {

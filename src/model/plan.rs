@@ -4,7 +4,7 @@ pub mod binary;
 pub mod clients;
 pub mod command;
 pub mod data;
-pub(crate) mod expect;
+pub mod expect;
 pub mod explore;
 pub mod governance;
 pub mod ibc;

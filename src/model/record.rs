@@ -511,14 +511,14 @@ pub enum Record {
         /// The node's response.
         result: BalancesResult,
     },
-    /// The condition of an `expect.metric` or `expect.rpc` step, with its predicate rendered. Precedes the readings.
+    /// The condition of a step whose readings the engine takes, with its templates rendered. Precedes the readings.
     Condition {
         /// The step's index in the plan.
         step: usize,
         /// The condition that replaces the one in the plan.
         condition: crate::Condition,
     },
-    /// The result of polling a node for an `expect.metric` or `expect.rpc` step.
+    /// A response, a metric or a counter of a node, for the step that tests it.
     Reading {
         /// The step's index in the plan.
         step: usize,

@@ -4,6 +4,7 @@
 //! derives the values from the records. An expectation bounds one [`Statistic`] of them, `verdict.json` has a
 //! [`SeriesReport`] of each series, and the HTML report plots them.
 
+mod counter;
 mod statistics;
 mod unit;
 
@@ -14,6 +15,7 @@ use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::counter::{Counter, Subscription};
 pub use self::statistics::{Statistic, Statistics, round_to_digits};
 pub use self::unit::Unit;
 use crate::record::reading::{MetricSelector, Predicate, text_of};
@@ -113,6 +115,8 @@ pub enum Series {
     Builtin(BuiltinSeries),
     /// A Prometheus metric of each node.
     Metric(MetricSelector),
+    /// A count of each node that only its own step has.
+    Counter(Counter),
 }
 
 impl Series {
@@ -127,6 +131,7 @@ impl Series {
                 Some("seconds") => Unit::Seconds,
                 _ => Unit::Count,
             },
+            Self::Counter(_) => Unit::Count,
         }
     }
 
@@ -137,6 +142,7 @@ impl Series {
         match self {
             Self::Builtin(series) => series.reported_statistics(),
             Self::Metric(_) => &[First, Last, Min, Max, Mean],
+            Self::Counter(_) => &[],
         }
     }
 }
@@ -147,6 +153,7 @@ impl fmt::Display for Series {
         match self {
             Self::Builtin(series) => f.write_str(series.as_str()),
             Self::Metric(metric) => metric.fmt(f),
+            Self::Counter(counter) => counter.fmt(f),
         }
     }
 }
@@ -165,12 +172,12 @@ pub struct SeriesCondition {
 }
 
 impl SeriesCondition {
-    /// Returns the series, unless it is a metric.
+    /// Returns the series, if it is a built-in one.
     #[must_use]
     pub const fn builtin(&self) -> Option<BuiltinSeries> {
         match self.series {
             Series::Builtin(series) => Some(series),
-            Series::Metric(_) => None,
+            Series::Metric(_) | Series::Counter(_) => None,
         }
     }
 
@@ -193,6 +200,8 @@ impl SeriesCondition {
             Some(number) if self.series.unit() != Unit::Count || self.statistic == Statistic::Slope => {
                 self.statistic.format(number, self.series.unit())
             }
+            // A statistic is computed with floats, even if its values are whole numbers.
+            Some(number) if value.is_f64() => number.to_string(),
             _ => text_of(value),
         }
     }
@@ -213,7 +222,7 @@ impl fmt::Display for SeriesCondition {
             (Series::Builtin(series), Statistic::Increase) if series.is_participation() => {
                 write!(f, "{} blocks", series.as_str())
             }
-            (series, Statistic::Last) => write!(f, "{series}"),
+            (series, Statistic::Last) | (series @ Series::Counter(_), Statistic::Max) => write!(f, "{series}"),
             (series, statistic) => write!(f, "{statistic} of {series}"),
         }?;
         let with_unit = |bound: &Option<Value>| bound.as_ref().map(|bound| self.format_value(bound).into());

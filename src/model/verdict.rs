@@ -28,6 +28,36 @@ crate::keywords! {
     }
 }
 
+crate::keywords! {
+    /// A check that a scenario cannot disable, by the name that reports give it.
+    pub enum MandatoryCheck {
+        /// Every node responds to each poll, unless a fault prevents that.
+        Rpc = "rpc",
+        /// Every step runs to its end.
+        Steps = "steps",
+        /// A probe confirms the effect of every fault, and later its end.
+        Faults = "faults",
+        /// After the last fault, every node catches up with the chain.
+        Recovery = "recovery",
+        /// The run has met an expectation, or the chain has committed a block.
+        Progress = "progress",
+        /// A committed transaction stays committed, in the same block on every node.
+        Transactions = "transactions",
+        /// A transaction that a node has accepted is committed, unless a fault or an overload explains its loss.
+        Commits = "commits",
+        /// The nodes accept some transactions of each load, and the chain commits some.
+        Load = "load",
+        /// Every node has the writes or the transfers of a checked load.
+        Workload = "workload",
+        /// Generated transactions reach the blocks, and have the same results on every node.
+        Inputs = "inputs",
+        /// No node, service or command reports a violated assertion.
+        Assertions = "assertions",
+        /// A probe confirms the `latency` of the network.
+        NetworkLatency = "network-latency",
+    }
+}
+
 /// The class of a finding: the verdict that it alone would give.
 pub type Class = Verdict;
 
@@ -247,6 +277,9 @@ pub struct StepReport {
     pub index: usize,
     /// The step's ID or name, or a summary of its action.
     pub title: String,
+    /// What the step has tested, with the values of its templates; `None` if that text has no templates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rendered: Option<String>,
     /// The step's final state.
     pub state: StepEnd,
     /// When the step began, in milliseconds since the network became ready; `None` if it never began.

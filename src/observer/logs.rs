@@ -6,6 +6,7 @@
 //!
 //! The files have references in place of secrets. The search sees the values, and its records have the references.
 
+mod counter;
 mod expressions;
 
 use std::borrow::Cow;
@@ -24,6 +25,7 @@ use trialnet_model::record::reading::compile_regex;
 use trialnet_model::{LogPattern, Ms, NodeName};
 use trialnet_tasks as tasks;
 
+pub use self::counter::LineCounter;
 use self::expressions::{ExpressionSearch, MAX_LINE};
 use crate::clock::Clock;
 
@@ -267,6 +269,13 @@ struct Matches {
 
 impl Tail {
     fn new(source: Source) -> Self {
+        // Only whole lines can be unmasked.
+        let needs_lines = !source.secrets.is_empty();
+        Self::with_search(source, needs_lines)
+    }
+
+    /// If `needs_lines`, texts are searched line by line as expressions are, which is slower.
+    fn with_search(source: Source, needs_lines: bool) -> Self {
         let mut tail = Self {
             expressions: ExpressionSearch::new(source.secrets.clone()),
             ..Self::default()
@@ -274,8 +283,7 @@ impl Tail {
         for pattern in &source.patterns {
             let name = pattern.to_string();
             match pattern {
-                // Only whole lines can be unmasked.
-                LogPattern::Contains(text) if !source.secrets.is_empty() => tail.expressions.add_text(name, text),
+                LogPattern::Contains(text) if needs_lines => tail.expressions.add_text(name, text),
                 LogPattern::Contains(text) => tail.finders.push((name, Finder::new(text).into_owned())),
                 LogPattern::Matches(text) => {
                     if let Ok(regex) = compile_regex(text) {

@@ -340,6 +340,9 @@ fn describe_expectation(expect: &Expect) -> String {
     let subject = describe_condition(&expect.condition);
     let nodes = prefixed(" on ", expect.nodes.as_deref().map(format_node_names));
     match expect.window {
+        Window::Now if let Condition::Load { of, .. } = &expect.condition => {
+            format!("expect {subject} over all of {of}")
+        }
         Window::Now => format!("expect {subject}{nodes} now"),
         Window::Within(limit) => format!("expect {subject}{nodes} within {limit}"),
         Window::For(duration) => format!("expect {subject}{nodes} for {duration}"),
@@ -356,9 +359,12 @@ pub(crate) fn describe_condition(condition: &Condition) -> String {
         Condition::Halt { of } => format!("halt caused by {of}"),
         Condition::Recovery { of } => format!("recovery from {of}"),
         Condition::Series(tested) => ellipsize(&tested.to_string(), 120),
-        Condition::Version { is } => format!("version {is}"),
+        Condition::Version(test) => match test.only_text() {
+            Some(version) => format!("version {version}"),
+            None => format!("version {}", ellipsize(&test.to_string(), 60)),
+        },
         Condition::Validators { count: number, powers } => {
-            let number = number.map(|number| format!("{number} in total"));
+            let number = number.map(|number| format!("{} in total", number.to_short_string()));
             let powers = powers.iter().map(|(node, power)| format!("{node} with {power}"));
             let parts = number.into_iter().chain(powers).join(", ");
             format!("validators {}", ellipsize(&parts, NAMES_WIDTH))

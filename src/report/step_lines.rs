@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use itertools::Itertools;
 use trialnet_model::duration::format_seconds;
+use trialnet_model::record::load::LoadGoal;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
 use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, Window, count};
 
 use crate::describe::{describe_condition, describe_step};
 use crate::node_names::format_node_names;
-use crate::text::{prefixed, wrap};
+use crate::text::{ellipsize, prefixed, wrap};
 use crate::time::elapsed;
 use crate::ui::paint;
 
@@ -57,7 +58,7 @@ impl StepLines {
             (_, None) => String::new(),
         };
         let time = elapsed(result.began_ms, result.ended_ms);
-        Some(self.format(result.state, &label(plan, step), &note, time))
+        Some(self.format(result.state, &label_as_sent(plan, step, Some(result)), &note, time))
     }
 
     /// Returns the lines that remain when the run is over: the steps whose result is new, the chaos schedule, and the
@@ -110,6 +111,7 @@ fn tests_statistic(step: &Step) -> bool {
     };
     let is_of_one = |nodes: &Vec<_>| nodes.len() == 1;
     match &expect.condition {
+        Condition::Load { goal, .. } => matches!(goal, LoadGoal::Committed(_)) || expect.window == Window::Now,
         Condition::Series(tested) if tested.builtin() == Some(BuiltinSeries::BlockTime) => true,
         Condition::Series(tested) => {
             tested.statistic != Statistic::Last && expect.nodes.as_ref().is_some_and(is_of_one)
@@ -146,6 +148,13 @@ pub(crate) fn heading(plan: &Plan, provider: Option<Provider>, ready: Option<Ms>
 
 /// Returns a step's name, or else what it does. Timeouts are left out: a finding has the one that has expired.
 pub(crate) fn label(plan: &Plan, step: &Step) -> String {
+    label_as_sent(plan, step, None)
+}
+
+/// Like [`label`], with the values that the step's `result` has for its templates.
+pub(crate) fn label_as_sent(plan: &Plan, step: &Step, result: Option<&StepReport>) -> String {
+    let rendered = result.and_then(|result| result.rendered.as_ref());
+    let rendered = rendered.map(|text| ellipsize(&text.replace('\n', " "), 160));
     // The reader has not chosen a default ID, and would not recognize it.
     let fault_name = |id: &String| match plan.faults().find(|(_, fault)| fault.id == *id) {
         Some((step, fault)) if *id == format!("step-{}", step.index + 1) => {
@@ -184,6 +193,7 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
         }
         (None, Action::Expect(expect)) => {
             let subject = match &expect.condition {
+                _ if let Some(rendered) = rendered => rendered,
                 Condition::Halt { of } => format!("halt (caused by {})", fault_name(of)),
                 Condition::Recovery { of } => format!("recovery from {}", fault_name(of)),
                 other => describe_condition(other),
@@ -196,6 +206,7 @@ pub(crate) fn label(plan: &Plan, step: &Step) -> String {
                 Window::Never => format!("never {subject}{nodes}"),
             }
         }
+        (None, _) if let Some(rendered) = rendered => rendered,
         (None, _) => describe_step(step).replace(" until healed", ""),
     }
 }

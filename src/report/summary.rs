@@ -28,7 +28,7 @@ use crate::layout::{PLAN, RECORDS, REPLAY, network_path};
 use crate::log_quotes::{Quotes, is_explained_by_tail, keep_error};
 use crate::outcome::check_outcome;
 use crate::run_dir::short_path;
-use crate::step_lines::{describe_overlap, label};
+use crate::step_lines::{describe_overlap, label_as_sent};
 use crate::text::{ellipsize, prefixed, strip_controls, wrap, wrap_indented};
 use crate::time::{elapsed, from_ready, wall_time};
 use crate::ui::{MAX_WIDTH, Ui, paint};
@@ -454,7 +454,8 @@ impl Summary<'_> {
         let title = ellipsize(&finding::label(first), self.layout.width);
         self.lines.push(finding::color(first.class)(&title));
         if let Some(step) = first.step.and_then(|index| self.plan.steps.get(index)) {
-            self.push_row("step", &format!("{}: {}", step.index + 1, label(self.plan, step)), 1);
+            let label = label_as_sent(self.plan, step, report.steps.get(step.index));
+            self.push_row("step", &format!("{}: {label}", step.index + 1), 1);
         }
         for (label, text) in finding::message_rows(first) {
             let max_lines = match label {
@@ -528,7 +529,8 @@ impl Summary<'_> {
                 continue;
             };
             explained.push(step.index);
-            let title = format!("{}: {} ({})", step.index + 1, label(self.plan, step), other.code);
+            let label = label_as_sent(self.plan, step, self.report.steps.get(step.index));
+            let title = format!("{}: {label} ({})", step.index + 1, other.code);
             self.push_row("also step", &title, 2);
             for (label, text) in finding::message_rows(other) {
                 self.push_row(label, &text, if label == "expected" { 1 } else { 3 });
@@ -588,7 +590,10 @@ impl Summary<'_> {
             let planned = self.plan.steps.get(step.index);
             let overlap = planned.zip(step.overlap.as_ref());
             let overlap = prefixed("; ", overlap.map(|(step, overlap)| describe_overlap(step, overlap)));
-            let title = planned.map_or_else(|| step.title.clone(), |step| label(self.plan, step));
+            let title = planned.map_or_else(
+                || step.title.clone(),
+                |planned| label_as_sent(self.plan, planned, Some(step)),
+            );
             let title = ellipsize(
                 &format!("{:>2}. {title}{overlap}", step.index + 1),
                 self.text_width() - 14,

@@ -19,6 +19,7 @@ mod query;
 mod refusal;
 mod request;
 mod stream;
+mod subscription;
 mod tls;
 mod unknown_path;
 
@@ -36,6 +37,7 @@ pub use protocol::{CometOptions, Protocol};
 pub use query::QueryClient;
 pub use refusal::RefusalKind;
 pub use request::{RESPONSE, RenderedRequest};
+pub use subscription::{Event, Events};
 pub use tls::is_dns_name;
 use trialnet_model::Ms;
 use trialnet_model::record::Header;

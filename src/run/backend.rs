@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
+use trialnet_backend::Deployer;
 use trialnet_engine::Keep;
-use trialnet_engine::backend::Deployer;
 use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::{CreatedCluster, KubernetesOptions};

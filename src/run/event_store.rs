@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use tokio::sync::mpsc;
-use trialnet_agent::host;
+use trialnet_host::resources;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::record::{Event, Record};
@@ -49,7 +49,7 @@ impl EventStore {
         let first = self.write_error.is_none();
         if first && let RunDirError::Io(error) = &error {
             // The disk may have space again by the time the backend measures it.
-            self.disk_full = host::check_write_error(self.run_dir.path(), error);
+            self.disk_full = resources::check_write_error(self.run_dir.path(), error);
             if let Some(infra) = self.disk_full.clone() {
                 drop(self.records.send(infra.into()));
             }

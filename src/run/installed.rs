@@ -3,8 +3,8 @@
 //! Validation never looks at the host by itself. The version becomes part of the scenario's stored text, like its
 //! absolute paths, so sessions, repetitions and the copy in the run directory keep it.
 
-use trialnet_agent::binary::{find_binary, find_program, read_version};
 use trialnet_chain::Chain;
+use trialnet_host::binary::{find_binary, find_program, read_version};
 
 /// Returns the default version of `chain` if its binary is on PATH, or else the built-in version that one of its
 /// [`programs`](trialnet_chain::ChainInfo::programs) on PATH reports.

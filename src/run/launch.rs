@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::mpsc;
-use trialnet_agent::registry;
+use trialnet_backend::Deployer;
 use trialnet_control::LiveRun;
 use trialnet_control::api::RunInfo;
-use trialnet_engine::backend::Deployer;
 use trialnet_engine::{Control, ControlOptions, Setup};
+use trialnet_host::registry;
 use trialnet_kubernetes::CreatedCluster;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
 use trialnet_model::plan::secrets;

@@ -83,6 +83,7 @@ pub(crate) fn complete_case(case: &mut Case<'_>, chains: &ChainSet) -> Result<()
     let values = params::read_values(&case.root, &mut problems);
     if problems.is_empty() {
         substitute::substitute(&mut case.root, &values, &mut problems);
+        raw::inherit_settings(&mut case.root);
         raw::expand_programs(&mut case.root);
         outcome::select(case, &values, &mut problems);
         raw::add_differing_groups(&mut case.root, chains, &mut problems);

@@ -5,11 +5,12 @@ use std::fmt;
 use std::sync::LazyLock;
 
 use serde_json::Value;
+use toml::de::DeValue;
 use trialnet_model::{Disruption, Fault, FaultDuration, Ms, OnRestart, Targets};
 
 use crate::diag::{Problem, Span};
 use crate::raw::read::{At, Input};
-use crate::raw::table::{Definitions, Field, Fields, Table, define_table, keywords, read_table, tables};
+use crate::raw::table::{Definitions, Field, Fields, Shape, Table, keyword_of, keywords, tables};
 use crate::raw::value::{NodeCount, Selectors, to_json};
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
@@ -49,6 +50,8 @@ pub struct FaultType {
     pub(crate) examples: &'static [&'static str],
     /// Further values of the fault's own keys for `[chaos]` and `trialnet explore`, which also use those of `examples`.
     pub(crate) variants: &'static [&'static str],
+    /// The other keywords of this fault.
+    pub(crate) shorthands: &'static [Shorthand],
     /// Whether `[[chaos.schedule]]` accepts this fault.
     pub(crate) in_schedules: bool,
     /// Whether the fault is already over when its step finishes, like `restart`. Such a fault can run in the
@@ -61,6 +64,16 @@ pub struct FaultType {
 }
 
 inventory::collect!(FaultType);
+
+/// A keyword that stands for a fault with one of its keys set.
+pub(crate) struct Shorthand {
+    pub(crate) keyword: &'static str,
+    pub(crate) doc: &'static str,
+    /// The key that it sets, and the value.
+    pub(crate) sets: (&'static str, &'static str),
+    /// An example of the other keys.
+    pub(crate) example: &'static str,
+}
 
 /// The description of a fault's TOML table, and the functions that parse it and build its JSON schema.
 #[derive(Clone, Copy)]
@@ -79,6 +92,7 @@ impl FaultType {
             shared_keys: &[],
             examples: &[],
             variants: &[],
+            shorthands: &[],
             in_schedules: true,
             transient: false,
             sets_key: "between",
@@ -87,7 +101,7 @@ impl FaultType {
                 read: read_fault::<T>,
                 schema: |definitions| {
                     let kind = Self::find(keyword_of::<T>()).expect("only registered faults are in the schema");
-                    define_table([T::NAME, T::TITLE, T::DOC], &kind.fields::<T>(), definitions)
+                    Shape::of::<T>(kind.fields::<T>()).define(definitions)
                 },
             },
         }
@@ -107,6 +121,17 @@ impl FaultType {
     #[must_use]
     pub fn find(keyword: &str) -> Option<&'static Self> {
         Self::all().find(|kind| kind.keyword == keyword)
+    }
+
+    /// Returns the shorthand with this keyword, and its fault.
+    pub(crate) fn find_shorthand(keyword: &str) -> Option<(&'static Self, &'static Shorthand)> {
+        let mut all = Self::all().flat_map(|kind| kind.shorthands.iter().map(move |short| (kind, short)));
+        all.find(|(_, short)| short.keyword == keyword)
+    }
+
+    /// Returns the keyword of the fault for which `keyword` is a shorthand, or else `keyword` itself.
+    pub(crate) fn long_form(keyword: &str) -> &str {
+        Self::find_shorthand(keyword).map_or(keyword, |(kind, _)| kind.keyword)
     }
 
     /// Returns the keys of each example, and then those of each variant.
@@ -140,10 +165,6 @@ impl fmt::Debug for FaultType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.keyword)
     }
-}
-
-const fn keyword_of<T: Table>() -> &'static str {
-    T::TITLE.split_at(T::TITLE.len() - 1).0.split_at(1).1
 }
 
 tables! {
@@ -249,14 +270,35 @@ fn read_fault<T: FaultTable + Table + Fields + 'static>(
     from: &Input<'_, '_>,
     out: &mut Vec<Problem>,
 ) -> Option<ParsedFault> {
-    let (mut table, mut shared, mut settings) = (T::default(), SharedKeys::default(), BTreeMap::new());
+    let mut table = T::default();
+    let mut shared = SharedKeys::default();
+    let mut settings = BTreeMap::new();
     let not_settings = ["nodes", "pick", "every", "times", "for", kind.sets_key];
-    let present = read_table(from, T::TITLE, &kind.fields::<T>(), out, &mut |entry, out| {
+    let mut read_field = |entry: &Input<'_, '_>, out: &mut Vec<Problem>| {
         if !not_settings.contains(&entry.name) {
             settings.insert(entry.name.to_owned(), to_json(entry.value));
         }
         table.read_field(entry, out) || shared.read_field(entry, out)
-    })?;
+    };
+    let preset = FaultType::find_shorthand(from.name).map(|(_, short)| short.sets);
+    let mut fields = kind.fields::<T>();
+    for field in fields
+        .iter_mut()
+        .filter(|field| preset.is_some_and(|(key, _)| key == field.key))
+    {
+        field.refusal = Some("the step's keyword already sets it; remove this key");
+    }
+    let mut present = Shape::of::<T>(fields).read(from, out, &mut read_field)?;
+    if let Some((name, text)) = preset {
+        let entry = Input {
+            name,
+            key: from.key.clone(),
+            at: from.key.clone(),
+            value: &DeValue::String(text.into()),
+        };
+        read_field(&entry, out);
+        present.0.push((name.to_owned(), from.key.clone()));
+    }
     Some(ParsedFault {
         kind,
         table: Box::new(table),
@@ -271,20 +313,17 @@ pub(crate) struct AnyFault<const SCHEDULED: bool>(pub(crate) Option<ParsedFault>
 
 impl<const SCHEDULED: bool> Fields for AnyFault<SCHEDULED> {
     fn fields() -> Vec<Field> {
-        let field = |kind: &FaultType| Field {
-            key: kind.keyword,
-            doc: kind.syntax.doc,
-            required: false,
-            schema: kind.syntax.schema,
-        };
-        FaultType::all()
-            .filter(|kind| kind.in_schedules || !SCHEDULED)
-            .map(field)
-            .collect()
+        let mut fields = Vec::new();
+        for kind in FaultType::all().filter(|kind| kind.in_schedules || !SCHEDULED) {
+            let Syntax { doc, schema, .. } = kind.syntax;
+            fields.push(Field::new(kind.keyword, doc, schema));
+            fields.extend((kind.shorthands.iter()).map(|short| Field::new(short.keyword, short.doc, schema)));
+        }
+        fields
     }
 
     fn read_field(&mut self, entry: &Input<'_, '_>, out: &mut Vec<Problem>) -> bool {
-        let Some(kind) = FaultType::find(entry.name) else {
+        let Some(kind) = FaultType::find(FaultType::long_form(entry.name)) else {
             return false;
         };
         self.0 = (kind.syntax.read)(kind, entry, out);

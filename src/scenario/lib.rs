@@ -18,6 +18,7 @@ mod compose;
 mod diag;
 mod editor_schema;
 mod error_example;
+mod expectation_type;
 mod extension;
 mod fault_type;
 mod load;
@@ -27,6 +28,7 @@ mod outline;
 mod paths;
 mod raw;
 mod source;
+mod step_type;
 mod suite;
 mod validate;
 

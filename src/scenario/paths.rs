@@ -78,8 +78,8 @@ fn is_path(key: &str, value: &str) -> bool {
     let parts: Vec<&str> = key.split('.').collect();
     let is_user_data = parts.iter().any(|part| ["env", "config", "set"].contains(part)) && !parts.contains(&"files");
     match parts[..] {
-        [.., "deploy" | "apply", "manifests"] => !value.contains('\n'),
-        [.., "deploy", "chart"] | ["steps", "patch", "chart"] => value.starts_with('.'),
+        [.., "deploy" | "apply", "manifests"] | ["steps", "apply"] => !value.contains('\n'),
+        [.., "deploy", "chart"] | ["steps", "patch", "chart"] | ["steps", "patch"] => value.starts_with('.'),
         [.., "deploy", "values_files"] | ["steps", "patch", "values_files"] => true,
         ["params", _] | ["params", _, "default"] | ["matrix", "params", _] | [.., "outcome", "when", "params", _] => {
             is_explicitly_relative(value)

@@ -1,7 +1,9 @@
 //! The unvalidated scenario file: tables of optional values with their source spans.
 //!
-//! These types, and those in [`crate::validate::faults`], are the single definition of the language's keys. The parser, the key
-//! lists in diagnostics and the JSON schema are generated from them. Parsing continues after an error: an invalid value
+//! These types, and those of the steps in [`crate::validate`], are the single definition of the language's keys. The
+//! parser, the key lists in diagnostics and the JSON schema are generated from them.
+//!
+//! Parsing continues after an error: an invalid value
 //! leaves its field empty and reports a problem, so the rest of the file is still checked. Serde is not used because it
 //! stops at the first error.
 
@@ -11,6 +13,7 @@ mod expect;
 mod explore;
 mod groups;
 mod images;
+mod load;
 mod matrix;
 mod network;
 mod networks;
@@ -34,8 +37,9 @@ pub(crate) use self::definition::*;
 pub(crate) use self::differing::add_differing_groups;
 pub(crate) use self::expect::*;
 pub(crate) use self::explore::*;
-pub(crate) use self::groups::{add_default_roles, expand_validators};
+pub(crate) use self::groups::{add_default_roles, expand_validators, inherit_settings};
 pub(crate) use self::images::*;
+pub(crate) use self::load::*;
 pub(crate) use self::matrix::{Case, Matrix, cases, run_name};
 pub(crate) use self::network::*;
 pub(crate) use self::networks::{NamedNetwork, split_networks};
@@ -47,7 +51,7 @@ pub(crate) use self::query::*;
 pub(crate) use self::read::*;
 pub(crate) use self::run::*;
 pub(crate) use self::service::*;
-pub(crate) use self::spelling::EXPECT_REJECTION;
+pub(crate) use self::spelling::{EXPECT_REJECTION, meaningless_key};
 pub(crate) use self::steps::*;
 pub(crate) use self::table::*;
 pub(crate) use self::value::*;

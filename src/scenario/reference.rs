@@ -6,8 +6,10 @@ use std::sync::LazyLock;
 use serde_json::Value;
 use trialnet_chain::ChainSet;
 
+use crate::expectation_type::ExpectationType;
 use crate::fault_type::FaultType;
 use crate::raw;
+use crate::step_type::StepType;
 
 /// The key whose value can be a chain definition. The keys of a definition file are those below it.
 pub const DEFINITION: &str = "network.chain";
@@ -18,9 +20,26 @@ const REPEATING_TABLES: [&str; 2] = ["networks.NAME.", "chaos.schedule."];
 /// The longest line of an example. TOML cannot wrap an inline table, so a longer one is written as dotted keys.
 const EXAMPLE_WIDTH: usize = 76;
 
-/// The examples by kind of file and by path, except those of the faults.
+/// The examples by kind of file and by path, except those of the faults, the other steps and the expectations.
 static EXAMPLES: LazyLock<toml_edit::DocumentMut> =
     LazyLock::new(|| (include_str!("reference/examples.toml").parse()).expect("the unit tests parse the examples"));
+
+/// The examples of the steps that are not faults, and then of the expectations, by path.
+static STEP_EXAMPLES: LazyLock<Vec<(String, &str)>> = LazyLock::new(|| {
+    let mut steps: Vec<_> = StepType::all().collect();
+    steps.sort_by_key(|kind| kind.keyword == "expect");
+    let steps = steps
+        .into_iter()
+        .map(|kind| (format!("steps.{}", kind.keyword), kind.examples));
+    let expectations = ExpectationType::all().map(|kind| (format!("steps.expect.{}", kind.keyword), kind.examples));
+    let mut all = Vec::new();
+    for (path, examples) in steps.chain(expectations) {
+        for (key, example) in examples {
+            all.push((format!("{path}.{key}").trim_suffix('.').to_owned(), example.trim()));
+        }
+    }
+    all
+});
 
 /// A key of the scenario language.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +93,13 @@ impl FileKind {
             Self::Definition => &EXAMPLES["definition"],
         };
         let entries = table.as_table().into_iter().flatten();
-        entries.filter_map(|(path, example)| Some((path, example.as_str()?.trim_end())))
+        let of_steps = if self == Self::Scenario {
+            &STEP_EXAMPLES[..]
+        } else {
+            &[]
+        };
+        (entries.filter_map(|(path, example)| Some((path, example.as_str()?.trim_end()))))
+            .chain(of_steps.iter().map(|(path, example)| (path.as_str(), *example)))
     }
 
     fn find_example(self, path: &str) -> Option<&'static str> {
@@ -159,7 +184,7 @@ impl Key {
     }
 
     fn fault(&self) -> Option<&'static FaultType> {
-        FaultType::find(self.path.strip_prefix("steps.")?)
+        FaultType::find(FaultType::long_form(self.path.strip_prefix("steps.")?))
     }
 
     /// Returns the last part of the path.
@@ -196,6 +221,9 @@ impl Key {
     #[must_use]
     pub fn own_example(&self) -> Option<String> {
         if let Some(fault) = self.fault() {
+            if let Some((_, short)) = FaultType::find_shorthand(self.last_name()) {
+                return Some(format_fault_step(short.keyword, short.example));
+            }
             let steps = fault.examples.iter().map(|keys| format_fault_step(fault.keyword, keys));
             return Some(steps.collect::<Vec<_>>().join("\n\n"));
         }
@@ -244,7 +272,7 @@ fn collect_keys(prefix: &str, table: &Value, definitions: &Value, keys: &mut Vec
         let keywords = choices.filter_map(|choice| Some((choice["const"].as_str()?.to_owned(), describe(choice))));
         keys.push(Key {
             value_type: describe_type(value),
-            required: (table["required"].as_array()).is_some_and(|required| required.contains(&name.as_str().into())),
+            required: is_required(table, name),
             details: details.filter(|details| *details != description).unwrap_or_default(),
             description,
             keywords: keywords.collect(),
@@ -255,6 +283,16 @@ fn collect_keys(prefix: &str, table: &Value, definitions: &Value, keys: &mut Vec
             collect_keys(&format!("{path}."), table, definitions, keys);
         }
     }
+}
+
+/// Whether the schema of a `table` requires a key, or else its other spelling.
+fn is_required(table: &Value, key: &str) -> bool {
+    let lists = [&table["required"], &table["else"]["required"]];
+    lists
+        .iter()
+        .filter_map(|list| list.as_array())
+        .flatten()
+        .any(|name| name == key)
 }
 
 /// Returns the table with fixed keys that the value at `path` can be or contain, and its schema.

@@ -8,6 +8,7 @@ mod chaos;
 mod completeness;
 mod component;
 mod differing;
+mod expectations;
 mod explore;
 pub(crate) mod faults;
 mod format;

@@ -719,6 +719,8 @@ const COVERED_ELSEWHERE: &[(&str, &str, &str)] = &[
     ("expect/failure", "src/judge/tests/declared_failures.rs", "a_step_that_does_not_fail_as_declared_fails"),
     ("expect/proposal", "tests/it/application.rs", "each_expectation_about_a_cosmos_application_can_pass_and_fail"),
     ("upgrade/changes", "tests/it/application.rs", "each_expectation_about_a_cosmos_application_can_pass_and_fail"),
+    ("expect/committed", "src/judge/tests/load_goals.rs", "the_committed_share_needs_proof_either_way"),
+    ("expect/subscription", "src/judge/tests/readings.rs", "a_counter_is_judged_like_any_series"),
     ("expect/series", "src/judge/tests/series.rs", "a_leak_fails_a_slope_on_its_node_alone"),
     ("safety/tx-result", "src/judge/tests/facts.rs", "a_node_that_changes_a_result_or_a_state_gets_one_finding"),
     ("safety/history-lost", "src/judge/tests/facts.rs", "a_hole_is_a_loss_once_it_lasts"),

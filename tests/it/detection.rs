@@ -647,3 +647,10 @@ mod gate {
         assert!(result.steps().iter().all(|state| *state == "not-reached"));
     }
 }
+
+#[test]
+fn a_count_in_the_background_includes_the_lines_from_before_the_next_step() {
+    let text = "[network]\nchain = 'devnode'\nvalidators = 1\n[[steps]]\nbackground = true\n\
+                expect.log = { contains = 'starting name=', equals = 1, for = '1s' }\n[[steps]]\nwait = '100ms'\n";
+    run_text(text, "").assert_outcome(0, Verdict::Passed);
+}

@@ -162,10 +162,16 @@ fn the_steps_in_the_table_of_the_readme_are_well_formed() {
             "expect.halt",
             "expect.recovery",
             "expect.tx",
+            "expect.latency",
         ]
         .iter()
         .any(|key| step.starts_with(key));
-        match support::load_file(&file, BackendKind::Local, Some(1)) {
+        let backend = if step.starts_with("delete_pod") {
+            BackendKind::Kubernetes
+        } else {
+            BackendKind::Local
+        };
+        match support::load_file(&file, backend, Some(1)) {
             Ok(_) => {}
             Err(error) => assert!(needs_more && !error.to_string().contains("unknown-key"), "{error}"),
         }

@@ -35,7 +35,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use trialnet_engine::backend::ProcessOp;
+use trialnet_backend::ProcessOp;
 use trialnet_engine::{Cancel, Control, Finished, Keep, Setup};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, TimedRecord};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
-use trialnet_agent::registry;
+use trialnet_host::registry;
 use trialnet_model::verdict::Verdict;
 
 use crate::support::{self, assert_verdict, repetitions, rng};
@@ -314,7 +314,7 @@ pub(crate) fn kill_both(trialnet: u64, supervisor_pid: u64) {
     send_signal(trialnet, Signal::SIGSTOP);
     let pid = u32::try_from(trialnet).unwrap();
     block_until("trialnet is paused", || {
-        trialnet_agent::process::process_table::process_status(pid)
+        trialnet_host::process_table::process_status(pid)
             .is_some_and(|process| process.run == trialnet_model::record::process::ExecutionState::Paused)
     });
     send_signal(supervisor_pid, Signal::SIGKILL);

@@ -99,19 +99,25 @@ fn the_code_table_lists_exactly_the_codes_in_use() {
 }
 
 #[test]
-fn only_the_chains_crate_distinguishes_real_chains() {
-    let is_allowed = |name: &str| name.starts_with("chains/");
-    let kinds = [
-        "chain == \"",
-        "chain != \"",
-        "name == \"cometbft\"",
-        "name == \"ethereum\"",
-        "\"cosmos-sdk\"",
-    ];
-    let mut sources = product_sources();
-    sources.retain(|(name, text)| !is_allowed(name) && kinds.iter().any(|kind| text.contains(kind)));
-    let names: Vec<_> = sources.iter().map(|(name, _)| name).collect();
-    assert!(names.is_empty(), "ask the chain adapter instead: {names:?}");
+fn only_the_chains_crate_names_a_real_chain() {
+    // These name an RPC protocol, and the chain on which the example of a fault is valid.
+    let exceptions = ["model/definition/query.rs", "scenario/fault_text.rs"];
+    let comment_or_example = regex::Regex::new(r###"(?m)^\s*//.*$|(?s)r#"\n.*?\n"#|r##"\n.*?\n"##"###).unwrap();
+    let names = trialnet_chains::BUILTIN.chains().map(|chain| chain.info().name);
+    let literals: Vec<_> = names
+        .filter(|name| !["devnode", "custom"].contains(name))
+        .map(|name| format!("\"{name}\""))
+        .collect();
+    let mut found = Vec::new();
+    for (file, text) in product_sources() {
+        if file.starts_with("chains/") || exceptions.contains(&file.as_str()) {
+            continue;
+        }
+        let code = comment_or_example.replace_all(&text, "");
+        let used = literals.iter().filter(|literal| code.contains(*literal));
+        found.extend(used.map(|literal| format!("{file}: {literal}")));
+    }
+    assert!(found.is_empty(), "ask the chain for a capability instead: {found:#?}");
 }
 
 #[test]

@@ -399,6 +399,7 @@ pub fn passed() -> Report {
     let ends = [1_100, 1_310, 10_200, 10_600, 11_000, 12_000];
     let plan = plan();
     let steps = plan.steps.iter().zip(ends).map(|(step, end)| StepReport {
+        rendered: None,
         index: step.index,
         title: title(step),
         state: StepEnd::Ok,
@@ -598,6 +599,7 @@ pub fn oversized() -> Report {
     }
     report.steps = (0..100)
         .map(|index| StepReport {
+            rendered: None,
             index,
             title: format!("step {index}: {long}"),
             state: match index {

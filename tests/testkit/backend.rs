@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use trialnet_engine::backend::{
+use trialnet_backend::{
     BoxFuture, ClusterFaults, Deployer, KubeNodeDisruption, LinkState, Links, Mounts, NodeOps, Nodes, Pods, ProcessOp,
     Stressors, Teardown, Volumes, unsupported,
 };

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
-use trialnet_engine::backend::KubeNodeDisruption;
+use trialnet_backend::KubeNodeDisruption;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkShape, PacketShape};
 use trialnet_model::quorum::effects::net_of;

@@ -1,5 +1,6 @@
 //! Short constructors for the faults and conditions in tests.
 
+use trialnet_model::record::reading::Predicate;
 use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic};
 use trialnet_model::{
     Bounds, Condition, Disruption, Fault, FaultDuration, Fill, Impairment, KubeNodeAction, LinkSet, Ms, NodeName,
@@ -112,4 +113,10 @@ pub fn series_in(series: BuiltinSeries, bounds: Bounds) -> Condition {
         statistic: Statistic::Last,
         test: bounds.into(),
     }))
+}
+
+/// Returns the condition that the nodes report this version.
+#[must_use]
+pub fn version_is(version: &str) -> Condition {
+    Condition::Version(Predicate::equal_to(version).into())
 }

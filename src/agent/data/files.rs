@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
+use trialnet_host::files::write_atomically;
 use trialnet_model::definition::spec::WritePolicy;
 use trialnet_model::files::confined::{ConfinedDir, ESCAPE};
 
@@ -77,19 +78,6 @@ fn lock_briefly(directory: &std::fs::File) -> bool {
         }
     }
     false
-}
-
-pub(crate) fn ignore_not_found(error: io::Error) -> io::Result<()> {
-    match error.kind() {
-        io::ErrorKind::NotFound => Ok(()),
-        _ => Err(error),
-    }
-}
-
-/// Writes one of trialnet's own files atomically, which also replaces a read-only file.
-pub(crate) fn write_atomically(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let (directory, name) = (to.parent().zip(to.file_name())).ok_or(io::ErrorKind::InvalidInput)?;
-    ConfinedDir::open(directory)?.write(name, content, mode)
 }
 
 /// Copies a directory tree, writing each file atomically with its mode.

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use trialnet_host::process_table;
+use trialnet_host::process_table::socket_inodes;
 use trialnet_model::NodeName;
 use trialnet_model::record::traffic::Socket;
-
-use crate::process::process_table;
-use crate::process::process_table::socket_inodes;
 
 /// All TCP and UDP sockets, closed connections included; `None` if the operating system does not list them. Blocks.
 pub fn socket_table() -> Option<Vec<Socket>> {

@@ -14,12 +14,13 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
+use trialnet_host::process_table;
 use trialnet_model::Ms;
 use trialnet_model::sync::lock;
 
 use super::protocol::{DiskRule, VOLUMES};
 use crate::data::disk::{self, Disk, Mount};
-use crate::process::{pods, process_table};
+use crate::process::pods;
 
 /// The mounts that the node agent has made read-only.
 #[derive(Default)]

@@ -14,10 +14,11 @@ use nix::errno::Errno;
 use nix::sys::ptrace::{self, Options};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getppid};
+use trialnet_host::process_table;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::sync::lock;
 
-use crate::process::{pods, process_table};
+use crate::process::pods;
 
 /// How long to wait for all threads of the containers to stop after ptrace interrupts them.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

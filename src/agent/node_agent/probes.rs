@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, timeout_at};
+use trialnet_host::process_table;
 use trialnet_model::Ms;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_tasks::join_all;
@@ -13,7 +14,7 @@ use trialnet_tasks::join_all;
 use super::protocol::{ConnectionReport, OpenConnection};
 use crate::net::sockets;
 use crate::net::udp_probe::{echo_briefly, in_netns};
-use crate::process::{pods, process_table};
+use crate::process::pods;
 
 /// Reads the byte counters of a pod's connections, then measures the round-trip time from the pod to each address.
 pub(super) async fn probe_connections(pod: String, to: Vec<SocketAddr>, timeout: Ms) -> io::Result<ConnectionReport> {

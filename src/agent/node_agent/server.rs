@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
+use trialnet_host::process_table::ProcessId;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_tasks as tasks;
@@ -25,7 +26,6 @@ use super::token::Claims;
 use super::{AgentArgs, mounts, nft, probes, tc};
 use crate::net::udp_probe::ProbeListeners;
 use crate::process::pods;
-use crate::process::process_table::ProcessId;
 use crate::wire::{Connection, Response, encode};
 
 /// How long to wait for processes to exit after SIGKILL.

@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
+use trialnet_host::process_table;
+use trialnet_host::process_table::ProcessId;
 use trialnet_model::record::process::StressUsage;
 use trialnet_model::sync::lock;
 
 use super::protocol::CpuStressor;
-use crate::process::process_table::ProcessId;
-use crate::process::{pods, process_table, stress, stress_usage};
+use crate::process::{pods, stress, stress_usage};
 
 /// The cluster node's cgroup root, accessed through PID 1 because a container may see only its own cgroups.
 const CGROUP_ROOT: &str = "/proc/1/root/sys/fs/cgroup";

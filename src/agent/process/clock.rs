@@ -17,10 +17,9 @@ use nix::sys::signal::Signal;
 use object::read::elf::{ElfFile64, ProgramHeader as _};
 use object::{Architecture, Endianness, Object as _, ObjectSegment as _, ObjectSymbol as _};
 use procfs::process::{MMapPath, Process};
+use trialnet_host::process_table;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
-
-use crate::process::process_table;
 
 /// The instructions that follow the two 8-byte parameters `shift` and `drift`. A time of `t` nanoseconds becomes
 /// `t + t × drift / 2⁶² + shift`.

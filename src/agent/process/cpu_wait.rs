@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use trialnet_host::process_table;
 use trialnet_model::record::CpuWait;
-
-use crate::process::process_table;
 
 /// The total CPU time and run-queue delay of each thread, by process group and the thread's directory.
 type Delays = BTreeMap<(u32, PathBuf), (Duration, Duration)>;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use crate::process::process_table::socket_inodes;
+use trialnet_host::process_table::socket_inodes;
 
 /// Returns those of `pids` that read the output of another one through a pipe, and have no socket. Such a filter exits
 /// at the end of its input. Empty on a system without `/proc`. Blocks.

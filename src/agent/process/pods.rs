@@ -6,8 +6,7 @@ use std::io;
 use std::path::Path;
 
 use nix::sched::{CloneFlags, setns, unshare};
-
-use crate::process::process_table;
+use trialnet_host::process_table;
 
 /// Returns the PIDs of the processes of each pod in `uids`, found by their cgroup paths. Omits pods without processes.
 pub(crate) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Vec<u32>>> {

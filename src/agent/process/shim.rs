@@ -7,7 +7,9 @@ use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode, Stdio};
 
-use super::{launch, process_table};
+use trialnet_host::process_table;
+
+use super::launch;
 
 /// Arguments of the subcommand `shim`.
 #[derive(Clone, Debug, clap::Args)]

@@ -4,10 +4,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use procfs::process::Process;
+use trialnet_host::process_table::ProcessId;
 use trialnet_model::Ms;
 use trialnet_model::record::process::{ExecutionState, StressUsage};
-
-use crate::process::process_table::ProcessId;
 
 /// The time over which a process's CPU usage is measured.
 const SAMPLE_WINDOW: Duration = Duration::from_millis(300);

@@ -58,7 +58,7 @@ impl UsageMeter {
 fn read_totals(groups: &[u32]) -> Groups {
     use procfs::FromRead as _;
 
-    use crate::process::process_table::{group_of, list_pids};
+    use trialnet_host::process_table::{group_of, list_pids};
 
     let mut all = Groups::new();
     for pid in list_pids() {
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn measures_the_own_process_group() {
-        let group = crate::process::process_table::group_of(std::process::id()).unwrap();
+        let group = trialnet_host::process_table::group_of(std::process::id()).unwrap();
         assert!(UsageMeter::default().measure(&[group])[&group].memory > 1 << 20);
     }
 }

@@ -7,7 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::process::process_table::Member;
+use trialnet_host::process_table::Member;
+
 use crate::process::usage::UsageMeter;
 
 /// The CPU usage from which a process group counts as computing, in thousandths of a core. Timers and polls use less.

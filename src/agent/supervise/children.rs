@@ -10,10 +10,10 @@ use std::process::Command;
 use nix::errno::Errno;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use trialnet_host::process_table;
 
 use super::node::Exit;
 use crate::process::assertions::AssertionPipe;
-use crate::process::process_table;
 
 /// The source of the exits of all children of this process.
 pub(super) struct Children {

@@ -21,6 +21,7 @@ use std::process::ExitCode;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
+use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkProbeOptions};
 use trialnet_model::record::crash::ExitLog;
@@ -32,6 +33,7 @@ use super::node::{Exit, Node};
 use super::probe::ProberRequest;
 use super::protocol::{ComponentDef, NodeDef, Spec, SupervisorRequest};
 use super::supervisor::{Platform, Supervisor, Wakeup, data_volume, describe_count};
+use crate::COMPONENT_VARIABLE;
 use crate::data::{self, files, large_files};
 use crate::net::link_probe::LinkProbe;
 use crate::net::{proxy, tunnel};
@@ -40,7 +42,6 @@ use crate::process::launch;
 use crate::process::usage::UsageMeter;
 use crate::wire::token::check_token;
 use crate::wire::{self, Responder, Server};
-use crate::{COMPONENT_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
 
 /// Arguments of the subcommand `supervise`.
 #[derive(Clone, Debug, clap::Args)]
@@ -291,7 +292,8 @@ impl ContainerSupervisor {
     fn redefine(&mut self, spec: &Spec) -> Result<(), InfraError> {
         let path = self.core.platform.spec.state.join(REDEFINED_SPEC);
         let text = serde_json::to_vec(spec).expect("a spec has only string keys");
-        files::write_atomically(&path, &text, 0o644).context(InfraCode::Io, "cannot save the new configuration")?;
+        trialnet_host::files::write_atomically(&path, &text, 0o644)
+            .context(InfraCode::Io, "cannot save the new configuration")?;
         self.node().processes[0].held_down = false;
         let process = self.node().processes[0];
         self.core.platform.save(&process);

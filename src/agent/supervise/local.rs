@@ -9,6 +9,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex};
+use trialnet_host::files::ignore_not_found;
+use trialnet_host::process_table::{self, Member};
+use trialnet_host::registry::{self, RunEntry, Slot};
 use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
@@ -24,12 +27,9 @@ use super::children::Children;
 use super::node::{Exit, KILL_TIMEOUT, Node, Process};
 use super::protocol::{ComponentDef, Event, NodeDef};
 use super::supervisor::{Platform, Supervisor, Wakeup};
-use crate::data::files::ignore_not_found;
 use crate::process::process_group::{self, Signals};
-use crate::process::process_table::{self, Member};
 use crate::process::secrets::set_env;
 use crate::process::shim;
-use crate::registry::{self, RunEntry, Slot};
 use crate::wire::{Connection, Outbox, Responder};
 
 /// How many refused connections to advertised addresses a run reports.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+use trialnet_host::process_table::{self, Member, ProcessId};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::record::NodeEvent;
@@ -21,7 +22,6 @@ use super::protocol::{ComponentDef, NodeDef};
 use super::shutdown::Shutdown;
 use super::supervisor::Platform;
 use crate::process::pipelines::find_filters;
-use crate::process::process_table::{self, Member, ProcessId};
 use crate::wire::Responder;
 
 /// How long to wait for processes to exit after SIGKILL.

@@ -9,6 +9,8 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use trialnet_host::binary::running::hash_executables;
+use trialnet_host::process_table::ProcessId;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::volume::Writable;
@@ -16,13 +18,11 @@ use trialnet_model::record::process::ExecutionState;
 use trialnet_tasks as tasks;
 
 use super::protocol::{ProcessState, SocketReport};
-use crate::binary::running::hash_executables;
 use crate::data::corrupt;
 use crate::net::link_probe::LinkProbe;
 use crate::net::proxy::SpecLink;
 use crate::net::udp_probe::{ProbeListeners, UdpProbe};
 use crate::net::{link_probe, reachability, socket_owners};
-use crate::process::process_table::ProcessId;
 use crate::remove_markers;
 use crate::wire::{Client, Connection, Response, encode};
 

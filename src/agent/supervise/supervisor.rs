@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use trialnet_host::process_table::Member;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::link::LinkShape;
@@ -20,7 +21,6 @@ use super::protocol::{ComponentDef, NodeDef, SupervisorRequest};
 use crate::data::{corrupt, snapshots};
 use crate::lease::Lease;
 use crate::net::proxy::{LinkRateLimit, Links};
-use crate::process::process_table::Member;
 use crate::wire::{self, Responder, Response};
 
 /// How often the supervisor checks for remaining processes of a component whose main process has exited.

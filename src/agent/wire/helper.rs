@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
+use trialnet_host::process_table;
 use trialnet_model::Ms;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::process::ExecutionState;
@@ -16,7 +17,6 @@ use trialnet_tasks as tasks;
 
 use super::{Client, Connection, Error, decode};
 use crate::process::process_group;
-use crate::process::process_table;
 
 /// A helper process that serves requests of type `Q`. Dropping this closes the connection, which tells the helper to
 /// clean up and exit.

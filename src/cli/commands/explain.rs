@@ -1,8 +1,10 @@
-//! `trialnet explain`: the documentation of a step, a scenario key, or an error or finding code.
+//! `trialnet explain`: the documentation of a step, a scenario key, a code, or another name in the output.
 
 use clap::Args;
 use itertools::Itertools;
-use trialnet_model::codes;
+use trialnet_model::series::BuiltinSeries;
+use trialnet_model::verdict::{MandatoryCheck, ObligationState, Verdict};
+use trialnet_model::{Invariant, codes};
 use trialnet_report::exit;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::reference::{self, Key};
@@ -17,8 +19,8 @@ const MAX_SUGGESTIONS: usize = 3;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// A step such as `kill`, a key such as `network.block_time`, or a code such as `safety/fork` [default: list the
-    /// codes, the steps and the top-level keys].
+    /// A step such as `kill`, a key such as `network.block_time`, a code such as `safety/fork`, or a check such as
+    /// `max-lag` [default: list the names].
     name: Option<String>,
 }
 
@@ -38,6 +40,34 @@ fn explain(name: &str, width: usize) -> Result<String> {
         return Ok(format!("{heading}\n\n{}", format_paragraph(text, 0, width)));
     }
     let name = name.trim_matches(['[', ']']);
+    let mut sections = Vec::from_iter(explain_key(name, width));
+    for (kind, term, text) in terms().filter(|(_, term, _)| *term == name) {
+        sections.push(format!(
+            "{} ({kind})\n\n{}",
+            paint::bold(term),
+            format_paragraph(text.trim(), 0, width)
+        ));
+        // The limit of an invariant is a key with the same words.
+        let limit = reference::key(&format!("invariants.{}", term.replace('-', "_")));
+        sections.extend(limit.filter(|_| term.contains('-')).map(|key| describe_key(key, width)));
+    }
+    if sections.is_empty() {
+        return Err(reject_name(name));
+    }
+    Ok(sections.join("\n\n"))
+}
+
+/// Returns the names that the output has besides codes and keys, each as its kind, itself and its description.
+fn terms() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
+    let invariants = (Invariant::VARIANTS.iter()).map(|(term, text)| ("an invariant", term.as_str(), *text));
+    let checks = (MandatoryCheck::VARIANTS.iter()).map(|(term, text)| ("a check of every run", term.as_str(), *text));
+    let verdicts = (Verdict::VARIANTS.iter()).map(|(term, text)| ("a verdict", term.as_str(), *text));
+    let states = (ObligationState::VARIANTS.iter()).map(|(term, text)| ("a state of a check", term.as_str(), *text));
+    let series = (BuiltinSeries::VARIANTS.iter()).map(|(term, text)| ("a series", term.as_str(), *text));
+    invariants.chain(checks).chain(verdicts).chain(states).chain(series)
+}
+
+fn explain_key(name: &str, width: usize) -> Option<String> {
     let keys = reference::search(name);
     // A top-level key, a step or an expectation is more likely meant than a key within one.
     let with_prefix = |prefix| {
@@ -50,14 +80,14 @@ fn explain(name: &str, width: usize) -> Result<String> {
         meant.extend(with_prefix("steps.expect."));
     }
     match keys.as_slice() {
-        [] => Err(reject_name(name)),
-        [key] => Ok(describe_key(key, width)),
-        _ if meant.is_empty() => Ok(describe_shared_key(name, &keys, width)),
+        [] => None,
+        [key] => Some(describe_key(key, width)),
+        _ if meant.is_empty() => Some(describe_shared_key(name, &keys, width)),
         _ => {
             let mut sections = meant.iter().map(|key| describe_key(key, width)).collect_vec();
             let others = keys.iter().filter(|key| !meant.contains(key)).map(|key| key.name());
             sections.extend(format_names("See also", others, width));
-            Ok(sections.join("\n\n"))
+            Some(sections.join("\n\n"))
         }
     }
 }
@@ -124,6 +154,9 @@ fn list_names(width: usize) -> String {
         let keys = keys.filter(|key| key.path.rsplit_once('.').map(|(parent, _)| parent) == table);
         sections.extend(format_names(title, keys.map(Key::name), width));
     }
+    let checks = Invariant::VARIANTS.iter().map(|(check, _)| check.as_str());
+    let checks = checks.chain(MandatoryCheck::VARIANTS.iter().map(|(check, _)| check.as_str()));
+    sections.extend(format_names("Checks", checks, width));
     sections.join("\n\n")
 }
 
@@ -154,18 +187,23 @@ fn reject_name(name: &str) -> CommandError {
         _ => (code, code),
     });
     let lower = name.to_lowercase();
-    let similar = (keys.chain(codes).unique())
-        .map(|(text, suggestion)| (strsim::jaro_winkler(text, &lower), suggestion))
-        .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
-        .sorted_by(|a, b| b.0.total_cmp(&a.0));
+    let similar = (keys
+        .chain(codes)
+        .chain(terms().map(|(_, term, _)| (term, term)))
+        .unique())
+    .map(|(text, suggestion)| (strsim::jaro_winkler(text, &lower), suggestion))
+    .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
+    .sorted_by(|a, b| b.0.total_cmp(&a.0));
     let similar = similar
         .take(MAX_SUGGESTIONS)
         .map(|(_, name)| format!("`{name}`"))
         .join(" or ");
-    CommandError::usage(format!("`{name}` is not a step, a key or a code")).with_help(match similar.is_empty() {
-        true => "`trialnet explain` lists them".to_owned(),
-        false => format!("did you mean {similar}?"),
-    })
+    CommandError::usage(format!("`{name}` is not a step, a key, a code or a check")).with_help(
+        match similar.is_empty() {
+            true => "`trialnet explain` lists them".to_owned(),
+            false => format!("did you mean {similar}?"),
+        },
+    )
 }
 
 #[cfg(test)]
@@ -186,8 +224,16 @@ mod tests {
         for name in ["pause", "network.block_time", "network.persistence", "timeout"] {
             insta::assert_snapshot!(name, print(name));
         }
-        assert_eq!(print("progress"), print("expect.progress"));
+        assert!(print("progress").starts_with(&print("expect.progress")));
         assert_eq!(print("[chaos]"), print("chaos"));
+    }
+
+    #[test]
+    fn explains_every_check_verdict_and_series() {
+        for (kind, term, _) in terms() {
+            assert!(print(term).contains(&format!("{term} ({kind})")), "{}", print(term));
+        }
+        assert!(print("max-lag").contains("invariants.max_lag"));
     }
 
     #[test]
@@ -208,7 +254,7 @@ mod tests {
             ("clock", "did you mean `misbehave/clock` or `clock_skew`"),
             ("expect.progres", "did you mean `expect.progress`"),
             ("network.blocktime", "did you mean `network.block_time`"),
-            ("fork", "did you mean `safety/fork`"),
+            ("max-lga", "did you mean `max-lag`"),
             ("safety/fokr", "did you mean `safety/fork`"),
             ("zzz", "`trialnet explain` lists them"),
         ] {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueHint};
-use trialnet_agent::binary::find_program;
+use trialnet_host::binary::find_program;
 use trialnet_model::{BackendKind, Ms, Plan};
 use trialnet_report::exit;
 use trialnet_report::run_dir::{HOME, create_git_ignored};

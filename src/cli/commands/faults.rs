@@ -258,7 +258,10 @@ mod tests {
     }
 
     /// Step keys that are not faults.
-    const NON_FAULT_KEYS: [&str; 25] = [
+    const NON_FAULT_KEYS: [&str; 28] = [
+        "delete_pod",
+        "evict",
+        "unjail",
         "mine",
         "allow",
         "apply",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use itertools::Itertools;
-use trialnet_agent::registry::{self, GcReport};
+use trialnet_host::registry::{self, GcReport};
 use trialnet_kubernetes::teardown::DEFAULT_TIMEOUT;
 use trialnet_kubernetes::{gc, provider};
 use trialnet_model::count;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use trialnet_agent::registry::{self, RunLiveness};
+use trialnet_host::registry::{self, RunLiveness};
 use trialnet_kubernetes::gc::{self, ClusterRun, time_until};
 use trialnet_model::Ms;
 use trialnet_model::duration::format_seconds;

@@ -76,6 +76,9 @@ pub(super) fn schema(args: &SchemaArgs, ui: &Ui) -> Result {
 /// Writes a starter scenario, and beside it the schema that its first line names for editors.
 pub(super) fn init(args: &InitArgs, ui: &Ui) -> Result {
     let text = format!("#:schema ./{HOME}/{SCHEMA_FILE}\n\n{}", args.template);
+    if let Some(directory) = args.file.parent() {
+        fs_err::create_dir_all(directory).usage_error("choose a directory in which you may write")?;
+    }
     let file = fs_err::OpenOptions::new().write(true).create_new(true).open(&args.file);
     file.and_then(|mut file| file.write_all(text.as_bytes()))
         .usage_error("choose a file that does not exist")?;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueHint};
 use futures::StreamExt as _;
-use trialnet_agent::process::process_table::ProcessId;
 use trialnet_control::RunHandle;
 use trialnet_control::api::{ControlError, FinishResult, RunEvent, Status, StepRequest, StepSource};
+use trialnet_host::process_table::ProcessId;
 use trialnet_model::error::BoxError;
 use trialnet_model::plan::secrets;
 use trialnet_model::record::Event;

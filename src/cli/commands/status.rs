@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use trialnet_agent::binary::find_program;
 use trialnet_control::RunHandle;
 use trialnet_control::api::{NodeStatus, Stage, Status};
+use trialnet_host::binary::find_program;
 use trialnet_model::Ms;
 use trialnet_model::definition::spec::Program;
 use trialnet_model::duration::format_seconds;

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use trialnet_backend::{KubeNodeDisruption, ProcessOp};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
@@ -24,7 +25,6 @@ use super::FaultController;
 use super::desired::{DesiredNode, DesiredRunState, DesiredState};
 use super::state::ActiveFault;
 use super::twins::start_twin;
-use crate::backend::{KubeNodeDisruption, ProcessOp};
 use crate::dispatcher::EngineHandle;
 use crate::probe::{Prober, poll_until};
 use crate::stopping::Stopper;

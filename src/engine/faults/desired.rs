@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use trialnet_backend::LinkState;
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::disk::DiskFault;
 use trialnet_model::fault::dns::DnsFault;
@@ -17,7 +18,6 @@ use trialnet_model::{
 };
 
 use super::state::{ActiveFault, ImpairedLinks, State};
-use crate::backend::LinkState;
 
 /// The misbehaviors in which a devnode gives no valid response.
 const UNRESPONSIVE_BEHAVIORS: [&str; 7] = [

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use trialnet_backend::ProcessOp;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::process::{ExecutionState, NodeState};
@@ -18,7 +19,6 @@ use super::queue::Ticket;
 use super::routes::RouteCheck;
 use super::state::ActiveFault;
 use super::{FaultController, FaultError, Outcome};
-use crate::backend::ProcessOp;
 use crate::probe::{ProbeFailure, Probed, VERIFY_TIMEOUT, poll_probe, poll_until};
 
 /// How long a node's consensus process may take to exit after a fault has killed its ABCI application.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use backon::Retryable as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use trialnet_backend::ProcessOp;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::format_offset;
@@ -20,7 +21,6 @@ use super::desired::{DesiredNode, DesiredState};
 use super::queue::Ticket;
 use super::state::{ActiveFault, State};
 use super::{FaultController, FaultError, Outcome};
-use crate::backend::ProcessOp;
 use crate::probe::{VERIFY_TIMEOUT, poll_probe, unix_ms};
 
 /// The timeout for reverting faults before teardown.

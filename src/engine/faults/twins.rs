@@ -1,5 +1,6 @@
 //! Starts and verifies twins: second instances of validators, with the same consensus key.
 
+use trialnet_backend::ProcessOp;
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::twin::SYNC_TIMEOUT;
 use trialnet_model::fault::volume::{Digest, SnapshotOp};
@@ -11,7 +12,6 @@ use trialnet_model::{Ms, Node, NodeName, Plan, quorum};
 
 use super::FaultController;
 use super::state::ActiveFault;
-use crate::backend::ProcessOp;
 use crate::copy_files::copy_files;
 use crate::dispatcher::EngineHandle;
 use crate::probe::{ProbeFailure, Probed, Prober, poll_probe, poll_until};

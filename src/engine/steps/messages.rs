@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
+use trialnet_backend::unsupported;
 use trialnet_chain::{ChainError, HOME, parse_messages};
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::files::text;
@@ -13,7 +14,6 @@ use trialnet_model::{Messages, Node};
 use trialnet_template::Variables;
 
 use super::revisions::Revisions;
-use crate::backend::unsupported;
 use crate::environment::Environment;
 use crate::network::Network;
 

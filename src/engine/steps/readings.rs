@@ -4,25 +4,27 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
-use trialnet_model::definition::query::{Query, Request};
+use trialnet_model::definition::query::{Operation, Query, Request};
 use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::plan::clients::KubeService;
+use trialnet_model::plan::command::CommandLine;
 use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, compile_regex, parse_number, text_of};
 use trialnet_model::record::{Record, RpcFailure};
-use trialnet_model::series::{MEASUREMENT_INTERVAL, Series, Statistic};
+use trialnet_model::series::{Counter, MEASUREMENT_INTERVAL, Series, Statistic};
 use trialnet_model::{Action, Condition, Expect, Ms, NodeName, abbreviate};
 use trialnet_rpc::prometheus::{read_metric, read_series};
 use trialnet_rpc::{Client, Connection, MAX_BODY, RpcError};
 use trialnet_tasks::join_all;
 use trialnet_template::Variables;
 
+use super::counters::Counting;
 use super::failure::StepFailure;
 use crate::clients;
 use crate::environment::Environment;
 use crate::network::{Network, RPC_TIMEOUT};
 
 /// The interval at which a step polls each node.
-const POLL_INTERVAL: Ms = Ms(500);
+pub(super) const POLL_INTERVAL: Ms = Ms(500);
 /// The maximum size of a recorded value, in bytes of JSON.
 const MAX_VALUE: usize = 64 * 1024;
 /// How many bytes of a node's error are recorded from its start.
@@ -40,60 +42,119 @@ pub(super) enum ValueSource {
     Error(Box<Query>, String),
 }
 
-/// For an expectation on a metric or a response, polls the nodes in the background until the judge has decided it.
+/// For an expectation whose values the observer does not record, reads them in the background until the judge has
+/// decided it.
 pub(super) fn start_polling(
     network: &Arc<Network>,
     environment: &Environment,
     step: usize,
     expect: &Expect,
 ) -> Result<(), StepFailure> {
-    let mut condition = expect.condition.clone();
-    let (source, test) = match &mut condition {
-        Condition::Response(query, test) | Condition::ServiceResponse(_, query, test) => {
-            (ValueSource::Response(query.clone()), &mut **test)
-        }
-        Condition::Series(tested) => match (tested.series.clone(), tested.statistic) {
-            (Series::Metric(metric), Statistic::Increase) => (ValueSource::Counters(metric), &mut tested.test),
-            (Series::Metric(metric), _) => (ValueSource::Metric(metric), &mut tested.test),
-            // The judge derives these from records that every run has.
-            (Series::Builtin(_), _) => return Ok(()),
-        },
-        _ => return Ok(()),
-    };
     let variables = environment.variables(network);
-    let failed = |error| StepFailure::infra(InfraCode::Render, format!("a valid test for `{test}`"), error);
-    *test = *render_predicate(test, &variables).map_err(failed)?;
-    let source = match (source, &test.fails) {
-        (ValueSource::Response(query), Some(wanted)) => ValueSource::Error(query, wanted.clone()),
-        (source, _) => source,
-    };
-    network.engine.record(Record::Condition { step, condition });
-    if let Condition::ServiceResponse(service, query, _) = &expect.condition {
-        let (shared, service, port) = (Arc::clone(network), service.clone(), query.request.port.clone());
-        network.spawn(async move {
-            let polls = Box::pin(poll_service(&shared, step, (&service, &port), &source, &variables));
-            tokio::select! { _ = shared.wait_for_judgment(step) => {}, () = polls => {} }
-        });
+    let invalid = |error| StepFailure::infra(InfraCode::Render, "valid templates in the step".to_owned(), error);
+    let Some(condition) = render_condition(&expect.condition, &variables).map_err(invalid)? else {
         return Ok(());
-    }
+    };
     let nodes = match &expect.nodes {
         Some(named) => named.clone(),
         None => network.rpc.keys().cloned().collect(),
     };
-    let variables = environment.variables_of_each(network, &nodes);
-    let polling = {
-        let network = Arc::clone(network);
-        async move {
-            let polls = nodes
-                .iter()
-                .zip(&variables)
-                .map(|(node, variables)| poll_node(&network, step, node, &source, variables));
-            let polls = join_all(polls);
-            tokio::select! { _ = network.wait_for_judgment(step) => {}, _ = polls => {} }
-        }
+    let of_nodes = environment.variables_of_each(network, &nodes);
+    let shown_with = match &of_nodes[..] {
+        [only] => only,
+        _ => &variables,
     };
-    network.spawn(polling);
+    network.engine.record(Record::Condition {
+        step,
+        condition: with_request_as_sent(condition.clone(), shown_with),
+    });
+    let shared = Arc::clone(network);
+    network.spawn(async move {
+        let polls = async {
+            if let Condition::ServiceResponse(service, query, test) = &condition {
+                let source = ValueSource::of_request(query, test);
+                return Box::pin(poll_service(
+                    &shared,
+                    step,
+                    (service, &query.request.port),
+                    &source,
+                    &variables,
+                ))
+                .await;
+            }
+            let each = nodes.iter().zip(&of_nodes);
+            join_all(each.map(|(node, variables)| read_node(&shared, step, node, &condition, variables))).await;
+        };
+        tokio::select! { _ = shared.wait_for_judgment(step) => {}, () = polls => {} }
+    });
     Ok(())
+}
+
+/// Renders the test of a condition, and its subscription. Returns `None` if the judge derives the condition's values
+/// from records that every run has.
+fn render_condition(planned: &Condition, variables: &Variables) -> Result<Option<Condition>, BoxError> {
+    let mut condition = planned.clone();
+    match &mut condition {
+        Condition::Response(_, test) | Condition::ServiceResponse(_, _, test) => {
+            *test = render_predicate(test, variables)?;
+        }
+        Condition::Series(tested) if tested.builtin().is_none() => {
+            tested.test = *render_predicate(&tested.test, variables)?;
+            if let Series::Counter(Counter::Events(call) | Counter::MissedBlocks(call)) = &mut tested.series {
+                call.params = variables.render_json(&call.params)?;
+            }
+        }
+        _ => return Ok(None),
+    }
+    Ok(Some(condition))
+}
+
+/// Renders the part of a condition's request that findings show. It stays a template if it differs between the nodes,
+/// or reads an earlier response.
+fn with_request_as_sent(mut condition: Condition, variables: &Variables) -> Condition {
+    if let Condition::Response(query, _) | Condition::ServiceResponse(_, query, _) = &mut condition {
+        match &mut query.request.operation {
+            Operation::Http { path, .. } if let Ok(sent) = variables.render(path) => *path = sent,
+            Operation::Command { command, .. } if let Ok(args) = variables.render_args(command) => {
+                *command = CommandLine::List(args);
+            }
+            _ => {}
+        }
+    }
+    condition
+}
+
+/// Records the values of one node for a condition that [`render_condition`] has returned.
+async fn read_node(network: &Network, step: usize, node: &str, condition: &Condition, variables: &Variables) {
+    let source = match condition {
+        Condition::Response(query, test) => ValueSource::of_request(query, test),
+        Condition::Series(tested) => match (&tested.series, tested.statistic) {
+            (Series::Metric(metric), Statistic::Increase) => ValueSource::Counters(metric.clone()),
+            (Series::Metric(metric), _) => ValueSource::Metric(metric.clone()),
+            (Series::Counter(counter), _) => {
+                let counting = Counting {
+                    network,
+                    step,
+                    node,
+                    tested,
+                };
+                counting.run(counter).await
+            }
+            (Series::Builtin(_), _) => return,
+        },
+        _ => return,
+    };
+    poll_node(network, step, node, &source, variables).await;
+}
+
+impl ValueSource {
+    fn of_request(query: &Query, test: &Predicate) -> Self {
+        let query = Box::new(query.clone());
+        match &test.fails {
+            Some(wanted) => Self::Error(query, wanted.clone()),
+            None => Self::Response(query),
+        }
+    }
 }
 
 /// Returns the ID under which later templates read the value that the step with this index has read last.
@@ -311,6 +372,9 @@ pub(super) fn render_predicate(planned: &Predicate, variables: &Variables) -> Re
         parse_number(bound).ok_or_else(|| format!("the bound {bound} is not a number"))?;
     }
     predicate.matches.as_deref().map(compile_regex).transpose()?;
+    if predicate.contains.as_ref().is_some_and(String::is_empty) {
+        return Err("`contains` is empty, so it would match any value".into());
+    }
     if predicate.fails.as_ref().is_some_and(|part| part.trim().is_empty()) {
         return Err("`fails` is empty, so it would match any error".into());
     }

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+use trialnet_backend::Deployer;
 use trialnet_judge::Judge;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::sent::SentStep;
@@ -24,7 +25,6 @@ use trialnet_tasks as tasks;
 
 use super::StepRunner;
 use super::failure::Abort;
-use crate::backend::Deployer;
 use crate::control::{AcceptedStep, Reply, Request};
 use crate::dispatcher::bug;
 use crate::download::download_binaries;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
+use trialnet_backend::ProcessOp;
 use trialnet_chain::definition::service::render_service;
 use trialnet_model::NodeName;
 use trialnet_model::definition::spec::NodeSpec;
@@ -13,7 +14,6 @@ use trialnet_model::plan::command::{Exec, Exit, format_command};
 use trialnet_model::plan::service::{Service, ServiceStart};
 
 use super::state_sync::majority_block;
-use crate::backend::ProcessOp;
 use crate::environment::Environment;
 use crate::network::Network;
 use crate::probe::poll_until;

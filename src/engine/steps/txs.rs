@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use trialnet_backend::unsupported;
 use trialnet_chain::accounts::signer_name;
 use trialnet_chain::{Balances, TxRequest, tx_bytes};
 use trialnet_model::codes::FindingCode;
@@ -18,7 +19,6 @@ use super::membership::{Refusal, ValidatorSet};
 use super::messages::MessageEncoder;
 use super::rejection::{check_refusal, wait_for_rejection};
 use super::revisions::Revisions;
-use crate::backend::unsupported;
 use crate::environment::Environment;
 use crate::follow::step_txs::{record_tx, refresh_tx, start_tracking};
 use crate::network::{Network, RPC_TIMEOUT};

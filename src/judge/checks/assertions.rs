@@ -1,6 +1,7 @@
 //! `assertions`: no node or service reports a violated assertion, and at least one reports any.
 
 use std::collections::{BTreeMap, BTreeSet};
+use trialnet_model::verdict::MandatoryCheck;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
@@ -13,7 +14,7 @@ use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 use crate::view::nodes::NodeId;
 
-const ASSERTIONS: CheckId = CheckId::Mandatory("assertions");
+const ASSERTIONS: CheckId = CheckId::Mandatory(MandatoryCheck::Assertions);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Assertions {

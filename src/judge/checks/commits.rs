@@ -7,6 +7,7 @@
 mod waits;
 
 use std::collections::BTreeMap;
+use trialnet_model::verdict::MandatoryCheck;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::duration::format_duration;
@@ -24,7 +25,7 @@ use crate::view::View;
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;
 
-const COMMITS: CheckId = CheckId::Mandatory("commits");
+const COMMITS: CheckId = CheckId::Mandatory(MandatoryCheck::Commits);
 /// The least number of final blocks that must lack a transaction before it is overdue.
 const MIN_BLOCKS: u64 = 10;
 /// The least number of blocks over which a chain must be busy to count as overloaded.

@@ -4,6 +4,7 @@
 //! Trialnet makes these inputs up, so the chain is not blamed for rejecting all of them. But then they prove nothing.
 
 use std::collections::BTreeSet;
+use trialnet_model::verdict::MandatoryCheck;
 
 use trialnet_model::plan::inputs::{Difference, Generation, OperationKind};
 use trialnet_model::record::Record;
@@ -16,7 +17,7 @@ use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 use crate::view::nodes::NodeId;
 
-const INPUTS: CheckId = CheckId::Mandatory("inputs");
+const INPUTS: CheckId = CheckId::Mandatory(MandatoryCheck::Inputs);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inputs {

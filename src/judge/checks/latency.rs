@@ -5,6 +5,7 @@
 use trialnet_model::Network;
 use trialnet_model::codes::InfraCode;
 use trialnet_model::record::{FaultState, Record};
+use trialnet_model::verdict::MandatoryCheck;
 
 use crate::check::{Check, CheckId};
 use crate::draft::DraftFinding;
@@ -12,7 +13,7 @@ use crate::ledger::{Evaluation, Ledger};
 use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 
-const NETWORK_LATENCY: CheckId = CheckId::Mandatory("network-latency");
+const NETWORK_LATENCY: CheckId = CheckId::Mandatory(MandatoryCheck::NetworkLatency);
 
 #[derive(Clone, Debug)]
 pub(super) struct NetworkLatency;

@@ -3,7 +3,7 @@
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::load::Limit;
 use trialnet_model::record::{Phase, Record, StepState};
-use trialnet_model::verdict::Class;
+use trialnet_model::verdict::{Class, MandatoryCheck};
 use trialnet_model::{Action, Load, Ms, Step};
 
 use crate::check::{Check, CheckId};
@@ -14,7 +14,7 @@ use crate::obligations::{Obligation, Obligations};
 use crate::view::View;
 use crate::view::load::LoadOutcome;
 
-const LOAD: CheckId = CheckId::Mandatory("load");
+const LOAD: CheckId = CheckId::Mandatory(MandatoryCheck::Load);
 /// How many blocks may follow the last one that was read for a load whose backlog lasts.
 const LAST_BLOCKS: u64 = 3;
 

@@ -1,6 +1,7 @@
 //! `workload`: every node has the acknowledged writes of a checked load, or the balances that its transfers give.
 
 use std::collections::{BTreeMap, BTreeSet};
+use trialnet_model::verdict::MandatoryCheck;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
@@ -14,7 +15,7 @@ use crate::obligations::{Obligation, Obligations, each_node};
 use crate::view::View;
 use crate::view::nodes::NodeId;
 
-const WORKLOAD: CheckId = CheckId::Mandatory("workload");
+const WORKLOAD: CheckId = CheckId::Mandatory(MandatoryCheck::Workload);
 
 /// The history of each checked load, by ID.
 #[derive(Clone, Debug, Default)]

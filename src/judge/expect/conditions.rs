@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::plan::expect::Violation;
 use trialnet_model::record::{Record, RpcFailure};
-use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Condition, Expect, ExpectScope, LogPattern, Ms, NodeName, Window};
 
 use crate::condition_state::ConditionState;
@@ -145,6 +145,10 @@ impl Source for NodeCondition {
                     detail,
                 );
                 Missing::Explained(Decision::Other(Box::new(draft.on_node(node_id))))
+            }
+            // The source does not depend on the node's RPC, so that is not the cause.
+            Some((_, detail)) if !self.expect.condition.traits().needs_running_nodes => {
+                Missing::Explained(Decision::Unobserved(subject, detail.to_owned()))
             }
             // Missing reports do not show that funds were lost.
             _ if self.expect.condition == Condition::Balances => Missing::Unexplained,
@@ -305,24 +309,20 @@ impl NodeCondition {
         if symptom != Symptom::WrongValue {
             return symptom;
         }
-        // An exit is not a value that the node reports, so an exhausted host can account for it.
-        if matches!(self.expect.condition, Condition::Restarts(_)) {
-            return Symptom::Error;
+        match self.expect.condition.traits().violation {
+            Violation::WrongValue => symptom,
+            Violation::Error => Symptom::Error,
+            Violation::TooSlow => Symptom::TooSlow {
+                since: view.steps.began(&view.run, self.step),
+            },
         }
-        // Nor are the pace of the blocks and the timing of the votes, which suffer on a starved host.
-        if let Some(series) = self.expect.condition.builtin_series()
-            && (series.is_participation() || matches!(series, BuiltinSeries::BlockTime | BuiltinSeries::Round))
-        {
-            let since = view.steps.began(&view.run, self.step);
-            return Symptom::TooSlow { since };
-        }
-        symptom
     }
 
     /// Whether the nodes must agree on a value and none meets the condition, so that no single node can be blamed.
     fn lacks_majority(&self, view: &View) -> bool {
         let must_agree = match predicate_of(&self.expect.condition) {
             Some(predicate) => predicate.same,
+            None if let Condition::Version(test) = &self.expect.condition => test.same,
             None => self.expect.condition == Condition::Balances,
         };
         must_agree
@@ -341,7 +341,7 @@ impl NodeCondition {
                 parts.push(format!("{} until its fault: {value}", view.nodes[*node].name()));
             }
         }
-        if let Some(query) = self.expect.condition.tested_query() {
+        if let Some(query) = self.expect.condition.traits().query {
             for node in nodes.iter().map(|node| &view.nodes[*node]) {
                 if let Some(detail) = node.answers().invalid_responses().get(&query) {
                     parts.push(format!("invalid response from {}: {detail}", node.name()));
@@ -416,7 +416,11 @@ impl NodeCondition {
                 Some(Observation::of_sample(last, holds))
             }
             Condition::Series(condition) if let Some(feed) = &self.feed => {
-                feed.read(view, condition, node, &self.readings)
+                let observation = feed.read(view, condition, node, &self.readings)?;
+                if !condition.test.same {
+                    return Some(observation);
+                }
+                (self.readings).read_same(view.run.now(), node, &checked_nodes(view, &self.expect))
             }
             polled if let Some(predicate) = predicate_of(polled) => {
                 if predicate.same {
@@ -432,7 +436,7 @@ impl NodeCondition {
                 let truth = self.balances.check(node, &checked_nodes(view, &self.expect))?;
                 Some(self.observe_now(view, truth))
             }
-            other => Comparison::of(other)?.read(view, &view.nodes[node], began),
+            other => Comparison::of(other)?.read(view, node, &checked_nodes(view, &self.expect), began),
         }
     }
 

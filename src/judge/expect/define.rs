@@ -28,11 +28,7 @@ pub(crate) fn define(condition: &Condition) -> (FindingCode, String) {
             FindingCode::ExpectEvidence,
             format!("evidence against {}", against.join(", ")),
         ),
-        Condition::Load {
-            goal: goal @ LoadGoal::Throughput(_),
-            ..
-        } => (FindingCode::ExpectThroughput, goal.to_string()),
-        Condition::Load { goal, .. } => (FindingCode::ExpectLatency, goal.to_string()),
+        Condition::Load { goal, .. } => define_goal(*goal),
         Condition::Packet { of, state } => (
             FindingCode::ExpectPacket,
             format!("the packet of \"{of}\" is {}", state.as_str()),
@@ -41,11 +37,25 @@ pub(crate) fn define(condition: &Condition) -> (FindingCode, String) {
             FindingCode::ExpectBalances,
             "balances sum to the total supply on every node".into(),
         ),
-        _ => {
-            let comparison = Comparison::of(condition).expect("all other conditions are comparisons");
+        Condition::Height(_)
+        | Condition::Version(_)
+        | Condition::Validators { .. }
+        | Condition::Restarts(_)
+        | Condition::Reorg(_) => {
+            let comparison = Comparison::of(condition).expect("these conditions are comparisons");
             (comparison.metric.code, comparison.describe())
         }
     }
+}
+
+/// Like [`define`], for the goal of a load.
+pub(super) fn define_goal(goal: LoadGoal) -> (FindingCode, String) {
+    let code = match goal {
+        LoadGoal::Throughput(_) => FindingCode::ExpectThroughput,
+        LoadGoal::Latency(..) => FindingCode::ExpectLatency,
+        LoadGoal::Committed(_) => FindingCode::ExpectCommitted,
+    };
+    (code, goal.to_string())
 }
 
 /// Describes the condition of an expectation.

@@ -1,13 +1,13 @@
-//! `expect.throughput` and `expect.latency`, which measure a load over their whole window.
+//! The goals that measure the throughput or the latency of a load while it runs.
 
+use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{Latencies, Limit, LoadGoal, format_rate};
-use trialnet_model::{Condition, Ms};
 
 use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::starvation::Starvation;
-use crate::expect::define::define;
+use crate::expect::define::define_goal;
 use crate::expect::rule::{Decision, Rule};
 use crate::findings::Findings;
 use crate::load::LoadView;
@@ -18,20 +18,40 @@ use crate::view::load::read_timeout;
 pub(super) struct LoadRule {
     of: String,
     goal: LoadGoal,
+    /// The period that is measured.
     from: Ms,
     to: Ms,
-    /// The load's performance; empty before the end of the window.
+    /// For `within`: the step's timeout. A period that misses the goal moves on by a block time, up to the deadline.
+    timeout: Option<Ms>,
+    began: Ms,
+    /// The load's performance; empty before the end of the period.
     observed: String,
 }
 
 impl LoadRule {
+    /// Returns the rule that measures the load for `time`.
     pub(super) fn new(of: &str, goal: LoadGoal, began: Ms, time: Ms) -> Self {
         Self {
             of: of.to_owned(),
             goal,
             from: began,
             to: began + time,
+            timeout: None,
+            began,
             observed: String::new(),
+        }
+    }
+
+    /// Returns the rule that waits for the shortest measurable period in which the load meets the goal.
+    pub(super) fn within(view: &View, of: &str, goal: LoadGoal, began: Ms, timeout: Ms) -> Self {
+        Self {
+            timeout: Some(timeout),
+            ..Self::new(
+                of,
+                goal,
+                began,
+                goal.shortest_period(view.run.plan().network.block_time),
+            )
         }
     }
 
@@ -40,9 +60,9 @@ impl LoadRule {
         let Self { goal, from, to, .. } = *self;
         // A low latency under less load than requested proves nothing.
         if matches!(goal, LoadGoal::Latency(..)) && !load.is_accepted(from, to) {
-            return self.short_load();
+            return short_load(goal, from, &self.observed);
         }
-        if let Some(id) = find_fault_ending_within(view, from, to) {
+        if let Some(id) = find_fault_ending_within(view, self.began, to) {
             let expected = format!("\"{id}\" lasts for the whole measurement ({goal})");
             let observed = format!("the result includes the time after the fault; {}", self.observed);
             let draft = DraftFinding::new(FindingCode::EvidenceFaultEnded, from, expected, observed);
@@ -51,41 +71,62 @@ impl LoadRule {
         Decision::Met
     }
 
-    /// Decides a goal that the measurement misses because of `limit`. That counts only if trialnet is not the cause.
+    /// Decides a goal that the measurement misses because of `limit`.
     fn confirm_failure(&self, view: &View, limit: Option<Limit>) -> Decision {
-        let Self { from, to, .. } = *self;
-        let is_limited_by_trialnet = match limit {
-            Some(Limit::Trialnet) => true,
-            // The time of a response includes that in the port-forward.
-            Some(Limit::SlowResponses) => view.run.plan().backend.properties().forwards_ports,
-            _ => false,
-        };
-        if is_limited_by_trialnet {
-            return self.short_load();
-        }
-        let mut nodes = view.nodes.chain_nodes().iter();
-        if nodes.any(|node| node.is_disconnected() || node.polls().gap() > Some(from)) {
-            return Decision::Unobserved(None, "the nodes were not observed continuously".to_owned());
-        }
-        let symptom = match limit {
-            Some(Limit::Failures) => Symptom::WrongValue,
-            _ => Symptom::TooSlow { since: from },
-        };
-        Decision::Failed {
+        explain_failure(view, self.goal, limit, self.began, &self.observed).unwrap_or_else(|| Decision::Failed {
             node: None,
-            when: format!("for {}", to.since(from)),
-            symptom,
-        }
+            when: match self.timeout {
+                Some(timeout) => format!("within {timeout}"),
+                None => format!("for {}", self.to.since(self.from)),
+            },
+            symptom: match limit {
+                Some(Limit::Failures) => Symptom::WrongValue,
+                _ => Symptom::TooSlow { since: self.began },
+            },
+        })
     }
 
-    fn short_load(&self) -> Decision {
-        let expected = format!(
-            "the nodes get and accept the whole load, to check the expectation ({})",
-            self.goal
-        );
-        let draft = DraftFinding::new(FindingCode::EvidenceLoadShort, self.from, expected, &self.observed);
-        Decision::Other(Box::new(draft))
+    /// Moves the period on by a block time, unless it would then end after the deadline or after the load.
+    fn try_later_period(&mut self, view: &View, load: &LoadView<'_>) -> bool {
+        let shift = view.run.plan().network.block_time;
+        let to = self.to + shift;
+        if self.timeout.is_none_or(|timeout| to > self.began + timeout)
+            || load.planned_end().is_some_and(|end| to > end)
+        {
+            return false;
+        }
+        self.from = self.from + shift;
+        self.to = to;
+        true
     }
+}
+
+/// Returns the decision for a goal that was missed because of `limit`, if trialnet may be the cause.
+pub(super) fn explain_failure(
+    view: &View,
+    goal: LoadGoal,
+    limit: Option<Limit>,
+    from: Ms,
+    observed: &str,
+) -> Option<Decision> {
+    let is_limited_by_trialnet = match limit {
+        Some(Limit::Trialnet) => true,
+        // The time of a response includes that in the port-forward.
+        Some(Limit::SlowResponses) => view.run.plan().backend.properties().forwards_ports,
+        _ => false,
+    };
+    if is_limited_by_trialnet {
+        return Some(short_load(goal, from, observed));
+    }
+    let mut nodes = view.nodes.chain_nodes().iter();
+    let has_gap = nodes.any(|node| node.is_disconnected() || node.polls().gap() > Some(from));
+    has_gap.then(|| Decision::Unobserved(None, "the nodes were not observed continuously".to_owned()))
+}
+
+pub(super) fn short_load(goal: LoadGoal, from: Ms, observed: &str) -> Decision {
+    let expected = format!("the nodes get and accept the whole load, to check the expectation ({goal})");
+    let draft = DraftFinding::new(FindingCode::EvidenceLoadShort, from, expected, observed);
+    Decision::Other(Box::new(draft))
 }
 
 impl Rule for LoadRule {
@@ -101,15 +142,14 @@ impl Rule for LoadRule {
             ));
         };
         self.observed = describe_goal(&load, findings.starvation(), goal, from, to);
-        let is_met = match load.check_goal(goal, from, to) {
-            Ok(is_met) => is_met,
+        let decision = match load.check_goal(goal, from, to) {
+            Ok(true) => self.confirm_success(view, &load),
+            Ok(false) => self.confirm_failure(view, load.find_limit(findings.starvation(), from, to)),
             Err(reason) if reason.is_pending() && view.run.now() <= to + read_timeout(view.run.plan()) => return None,
-            Err(reason) => return Some(Decision::Unobserved(None, reason.describe())),
+            Err(reason) => Decision::Unobserved(None, reason.describe()),
         };
-        if is_met {
-            return Some(self.confirm_success(view, &load));
-        }
-        Some(self.confirm_failure(view, load.find_limit(findings.starvation(), from, to)))
+        let is_final = matches!(decision, Decision::Met) || !self.try_later_period(view, &load);
+        is_final.then_some(decision)
     }
 
     fn deadlines(&self, view: &View) -> Vec<Ms> {
@@ -117,10 +157,7 @@ impl Rule for LoadRule {
     }
 
     fn define(&self) -> (FindingCode, String) {
-        define(&Condition::Load {
-            of: self.of.clone(),
-            goal: self.goal,
-        })
+        define_goal(self.goal)
     }
 
     fn describe(&self, _: &View) -> String {
@@ -147,7 +184,7 @@ fn find_fault_ending_within(view: &View, from: Ms, to: Ms) -> Option<&str> {
 }
 
 /// Describes the load's performance between two times.
-fn describe_goal(load: &LoadView<'_>, starvation: &Starvation, goal: LoadGoal, from: Ms, to: Ms) -> String {
+pub(super) fn describe_goal(load: &LoadView<'_>, starvation: &Starvation, goal: LoadGoal, from: Ms, to: Ms) -> String {
     let period = load.summarize(starvation, String::new(), from, to);
     let commits = load.commits(from, to);
     let mut parts = Vec::new();

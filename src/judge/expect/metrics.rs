@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Query;
+use trialnet_model::record::reading::{Predicate, text_of};
 use trialnet_model::{Bounds, Condition, Ms};
 
 use crate::expect::window::Observation;
@@ -49,11 +50,11 @@ enum Value<'a> {
 
 enum Test<'a> {
     InRange(Bounds),
-    /// The node reports this version, either by its name in the scenario or by its `reported_version`.
-    IsVersion(&'a str),
+    /// The node's version passes this test. `equals` is a name in the scenario, or a `reported_version`.
+    IsVersion(&'a Predicate),
     /// The validator set has this number of members (`None` for any number), and the named validators have these
     /// powers.
-    HasValidators(Option<u64>, &'a BTreeMap<String, u64>),
+    HasValidators(Option<Bounds>, &'a BTreeMap<String, u64>),
 }
 
 const HEIGHT: Metric = Metric {
@@ -120,7 +121,7 @@ impl<'a> Comparison<'a> {
             Condition::Height(bounds) => (&HEIGHT, Test::InRange(*bounds)),
             Condition::Restarts(bounds) => (&RESTARTS, Test::InRange(*bounds)),
             Condition::Reorg(bounds) => (&REORG, Test::InRange(*bounds)),
-            Condition::Version { is } => (&VERSION, Test::IsVersion(is)),
+            Condition::Version(test) => (&VERSION, Test::IsVersion(test)),
             Condition::Validators { count, powers } => (&VALIDATORS, Test::HasValidators(*count, powers)),
             Condition::Progress { .. }
             | Condition::Finality(_)
@@ -140,8 +141,9 @@ impl<'a> Comparison<'a> {
     }
 
     /// Tests the node's value against the test. `None` if the node has not reported the value after the time
-    /// `since`, or not exactly enough.
-    pub(crate) fn read(&self, view: &View, node: &NodeTrack, since: Ms) -> Option<Observation> {
+    /// `since`, or not exactly enough. `checked` are all nodes of the expectation.
+    pub(crate) fn read(&self, view: &View, node: NodeId, checked: &[NodeId], since: Ms) -> Option<Observation> {
+        let node = &view.nodes[node];
         let (sent, received) = self.metric.origin.last_reading(view, node, since)?;
         if sent <= since {
             return None;
@@ -150,10 +152,18 @@ impl<'a> Comparison<'a> {
         let holds = match (&self.test, value) {
             (Test::InRange(bounds), Value::Number(number)) => bounds.contains(number),
             (Test::InRange(bounds), Value::Between(least, most)) => bounds.contains_uncertain(least, most)?,
-            (Test::IsVersion(name), Value::Text(reported)) => runs_version(view, node, reported, name),
+            (Test::IsVersion(test), Value::Text(reported)) => {
+                let rest = Predicate {
+                    equals: None,
+                    ..(*test).clone()
+                };
+                (test.equals.as_ref()).is_none_or(|name| runs_version(view, node, reported, &text_of(name)))
+                    && rest.test(&reported.into())?
+                    && (!test.same || is_version_of_most(view, reported, checked, since)?)
+            }
             (Test::HasValidators(count, powers), Value::Validators(set)) => {
                 let members = set.powers.values().filter(|power| **power > 0).count() as u64;
-                count.is_none_or(|count| count == members)
+                count.is_none_or(|count| count.contains(members))
                     && powers.iter().all(|(name, power)| set.power_of(name) == *power)
             }
             (Test::InRange(_) | Test::IsVersion(_) | Test::HasValidators(..), _) => false,
@@ -169,9 +179,9 @@ impl<'a> Comparison<'a> {
     pub(crate) fn describe(&self) -> String {
         let value = match self.test {
             Test::InRange(bounds) => bounds.to_string(),
-            Test::IsVersion(name) => name.to_owned(),
+            Test::IsVersion(test) => test.only_text().map_or_else(|| test.to_string(), str::to_owned),
             Test::HasValidators(count, powers) => {
-                let count = count.map(|count| format!("{count} validators"));
+                let count = count.map(|count| format!("{} validators", count.to_short_string()));
                 count
                     .into_iter()
                     .chain(describe_powers(powers))
@@ -234,6 +244,15 @@ impl Metric {
 
 fn describe_powers(powers: &BTreeMap<String, u64>) -> impl Iterator<Item = String> {
     powers.iter().map(|(name, power)| format!("{name}={power}"))
+}
+
+/// Returns whether most of `nodes` have reported this version after the time `since`; `None` if fewer than two have
+/// reported any.
+fn is_version_of_most(view: &View, version: &str, nodes: &[NodeId], since: Ms) -> Option<bool> {
+    let samples = nodes.iter().filter_map(|node| view.nodes[*node].sample_since(since));
+    let reported: Vec<&str> = samples.map(|sample| sample.version.as_str()).collect();
+    let equal = reported.iter().filter(|other| **other == version).count();
+    (reported.len() >= 2).then_some(2 * equal > reported.len())
 }
 
 /// Returns whether a `node` that has `reported` a version string runs the version `name`, which may be such a string.

@@ -240,8 +240,9 @@ fn serves_metric(view: &View, component: &str, condition: &Condition) -> bool {
 
 /// Whether no later reading can bring a statistic with this `value` back within the bounds. `raw` is the last reading.
 fn is_lost(condition: &SeriesCondition, raw: &Reading, value: &Value) -> bool {
-    let is_counter =
-        matches!(raw, Reading::Counters { .. }) || condition.builtin().is_some_and(BuiltinSeries::is_participation);
+    let is_counter = matches!(raw, Reading::Counters { .. })
+        || matches!(condition.series, Series::Counter(_))
+        || condition.builtin().is_some_and(BuiltinSeries::is_participation);
     let Some(value) = to_f64(value) else { return false };
     match condition.statistic {
         // These statistics can move in only one direction.

@@ -4,7 +4,7 @@
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{Query, Record};
-use trialnet_model::series::{BuiltinSeries, SeriesCondition, to_f64};
+use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, to_f64};
 use trialnet_model::{Expect, Ms};
 
 use crate::condition_state::ConditionState;
@@ -16,11 +16,12 @@ use crate::view::series::{Owner, SeriesKind, seconds};
 
 /// Returns the code of a failed expectation on a series.
 pub(super) const fn finding_code(condition: &SeriesCondition) -> FindingCode {
-    match condition.builtin() {
-        None => FindingCode::ExpectMetric,
-        Some(BuiltinSeries::Lag) => FindingCode::ExpectLag,
-        Some(BuiltinSeries::Peers) => FindingCode::ExpectPeers,
-        Some(_) => FindingCode::ExpectSeries,
+    match &condition.series {
+        Series::Metric(_) => FindingCode::ExpectMetric,
+        Series::Counter(counter) => counter.code(),
+        Series::Builtin(BuiltinSeries::Lag) => FindingCode::ExpectLag,
+        Series::Builtin(BuiltinSeries::Peers) => FindingCode::ExpectPeers,
+        Series::Builtin(_) => FindingCode::ExpectSeries,
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) enum Undecided {
 
 impl Undecided {
     /// Returns why `commits` may meet a goal, but do not prove that.
-    const fn of(commits: &Commits) -> Self {
+    pub(super) const fn of(commits: &Commits) -> Self {
         match commits.sample {
             None => Self::UnreadResults,
             Some(sample) if sample.failed > 0 => Self::MixedSample,
@@ -55,6 +55,7 @@ impl LoadView<'_> {
         match goal {
             LoadGoal::Throughput(threshold) => self.check_throughput(threshold, from, to),
             LoadGoal::Latency(percent, threshold) => self.check_latency(percent, threshold, from, to),
+            LoadGoal::Committed(percent) => self.check_share(percent, None, to),
         }
     }
 

@@ -176,7 +176,7 @@ fn check_cases(cases: &[Case]) {
 fn an_expectation_waits_for_missing_observations() {
     let within = |time| Window::Within(Ms(time));
     let validators = |count| Condition::Validators {
-        count: Some(count),
+        count: Some(Bounds::exactly(count)),
         powers: BTreeMap::new(),
     };
     let log = Condition::Log(LogPattern::Contains("upgrade".to_owned()));

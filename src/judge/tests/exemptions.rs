@@ -19,7 +19,7 @@ fn check<'a>(report: &'a Report, name: &str) -> &'a CheckReport {
 fn an_obligation_without_an_evaluation_does_not_hold() {
     let mut sim = Sim::up(&plan(2));
     sim.finish();
-    let (view, id) = (sim.judge.view(), CheckId::Mandatory("new"));
+    let (view, id) = (sim.judge.view(), CheckId::STEPS);
     let mut ledger = Ledger::default();
     ledger.record(view, id, Some(node_id(0)), Evaluation::Fine);
     ledger.record(view, id, Some(node_id(1)), Evaluation::StillViolated);

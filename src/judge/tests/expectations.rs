@@ -262,11 +262,7 @@ fn lag_peers_version_and_restarts() {
             sample::series_in(BuiltinSeries::Peers, at_least(4)),
             "expect/peers",
         ),
-        (
-            Condition::Version { is: "named".to_owned() },
-            Condition::Version { is: "2".to_owned() },
-            "expect/version",
-        ),
+        (sample::version_is("named"), sample::version_is("2"), "expect/version"),
         (
             Condition::Restarts(at_most(0)),
             Condition::Restarts(at_least(1)),
@@ -308,7 +304,7 @@ fn lag_peers_version_and_restarts() {
 fn validators_as_the_nodes_report_them() {
     let powers: BTreeMap<String, u64> = names(&[0, 1, 2, 3]).into_iter().map(|name| (name, 10)).collect();
     let right = Condition::Validators {
-        count: Some(4),
+        count: Some(Bounds::exactly(4)),
         powers: [("validator-1".to_owned(), 10)].into(),
     };
     let wrong = Condition::Validators {

@@ -330,7 +330,7 @@ fn a_height_reached_after_an_infrastructure_error_has_ended_the_fault_is_not_met
 
 #[test]
 fn on_the_quorum_side_a_partition_limits_only_conditions_that_its_end_can_restore() {
-    let version = Condition::Version { is: "1".to_owned() };
+    let version = sample::version_is("1");
     for (condition, is_met) in [(Condition::Height(at_least(3)), false), (version, true)] {
         let mut plan = plan(4);
         let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);

@@ -46,9 +46,14 @@ fn check(goal: LoadGoal, warm_up: usize, flow: Flow) -> Vec<String> {
 
 /// Like [`check`], with several flows that each last a number of blocks.
 fn check_phases(goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec<String> {
+    check_in(Window::For(Ms(2000)), goal, warm_up, phases)
+}
+
+/// Like [`check_phases`], in any window. A step that covers the whole load goes on for 30 s after the last flow.
+fn check_in(window: Window, goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec<String> {
     let (mut plan, id) = (plan(4), || "l".to_owned());
     let load = plan.with_load(100.0, &[0], 25_000);
-    let step = plan.with_expect(Condition::Load { of: id(), goal }, None, Window::For(Ms(2000)));
+    let step = plan.with_expect(Condition::Load { of: id(), goal }, None, window);
     let (mut sim, mut counts) = (Sim::up(&plan), LoadCounts::default());
     for (begins, phases) in [(load, &[(warm_up, HEALTHY)][..]), (step, phases)] {
         sim.began(begins);
@@ -86,13 +91,95 @@ fn check_phases(goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec
             }
         }
     }
-    sim.ended(step);
     sim.ended(load);
+    if window == Window::Now || matches!(goal, LoadGoal::Committed(_)) {
+        for _ in 0..30_000 / BLOCK {
+            sim.run(BLOCK);
+            sim.push(Record::LoadBlock {
+                id: id(),
+                height: sim.tip,
+                age: Ms(0),
+                latencies: Default::default(),
+                waiting: Default::default(),
+                results: HEALTHY.results,
+            });
+        }
+    }
+    sim.ended(step);
     sim.finish()
         .findings
         .into_iter()
         .map(|finding| finding.code.to_string())
         .collect()
+}
+
+#[test]
+fn a_goal_without_a_window_covers_the_load_from_its_start() {
+    let slow = Flow {
+        latency: 900,
+        ..HEALTHY
+    };
+    let lost = Flow {
+        committed: Some(10),
+        ..HEALTHY
+    };
+    let latency = |percent| LoadGoal::Latency(percent, Absolute(Ms(600)));
+    for (goal, first, expected) in [
+        (latency(95), HEALTHY, &[][..]),
+        (latency(95), slow, &["expect/latency"]),
+        (latency(80), slow, &[]),
+        // A transaction that is never committed has missed every bound.
+        (latency(95), lost, &["expect/latency"]),
+        (LoadGoal::Throughput(Absolute(95.0)), HEALTHY, &[]),
+        (LoadGoal::Throughput(Absolute(95.0)), lost, &["expect/throughput"]),
+    ] {
+        let codes = check_in(Window::Now, goal, 0, &[(25, first), (100, HEALTHY)]);
+        assert_eq!(codes, expected, "{goal}");
+    }
+}
+
+#[test]
+fn the_committed_share_needs_proof_either_way() {
+    let lost = Flow {
+        committed: Some(10),
+        ..HEALTHY
+    };
+    let unanswered = Flow {
+        timed_out: 10,
+        ..HALVED
+    };
+    for (percent, first, expected) in [
+        (100.0, HEALTHY, &[][..]),
+        (90.0, lost, &[]),
+        (91.0, lost, &["expect/committed"]),
+        (91.0, unanswered, &["evidence/not-evaluated"]),
+    ] {
+        let codes = check_in(
+            Window::Within(Ms(5000)),
+            LoadGoal::Committed(percent),
+            0,
+            &[(25, first), (100, HEALTHY)],
+        );
+        assert_eq!(codes, expected, "{percent}");
+    }
+    // Half of the load was never sent.
+    let codes = check_in(
+        Window::Within(Ms(5000)),
+        LoadGoal::Committed(100.0),
+        0,
+        &[(125, HALVED)],
+    );
+    assert_eq!(codes, ["evidence/load-short"]);
+}
+
+#[test]
+fn within_waits_for_a_period_that_meets_the_goal() {
+    let check = |slow_blocks| {
+        let phases = [(slow_blocks, HALVED), (100 - slow_blocks, HEALTHY)];
+        check_in(Window::Within(Ms(6000)), THROUGHPUT, 10, &phases)
+    };
+    assert_eq!(check(15), [""; 0]);
+    assert_eq!(check(40), ["expect/throughput"]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::assert_matches;
 
 use serde_json::json;
 use trialnet_model::record::reading::{MetricSelector, Predicate, Reading};
-use trialnet_model::series::{Series, SeriesCondition, Statistic};
+use trialnet_model::series::{Counter, Series, SeriesCondition, Statistic, Subscription};
 
 use super::*;
 
@@ -102,6 +102,51 @@ fn outcome(condition: Condition, window: Window, read: impl Fn(u64, usize) -> Re
     let mut sim = start(condition, window);
     poll(&mut sim, read);
     conclude(sim)
+}
+
+#[test]
+fn a_counter_is_judged_like_any_series() {
+    let of = |counter, statistic, bounds: Bounds| {
+        let tested = SeriesCondition {
+            series: Series::Counter(counter),
+            statistic,
+            test: bounds.into(),
+        };
+        Condition::Series(tested.into())
+    };
+    let call = Subscription {
+        port: "rpc".to_owned(),
+        path: "/".to_owned(),
+        method: "subscribe".to_owned(),
+        params: json!([]),
+    };
+    let missed = || of(Counter::MissedBlocks(call.clone()), Statistic::Last, at_most(0));
+    assert_eq!(outcome(missed(), FOR, |_, _| value(0)), "passed");
+    let falls_silent = |round, node| value(u64::from(node == 2 && round > 9));
+    assert_eq!(outcome(missed(), FOR, falls_silent), "validator-2 expect/subscription");
+
+    // A minimum is due only at the end of the period.
+    let lines = |bounds| {
+        of(
+            Counter::LogLines(LogPattern::Contains("a".into())),
+            Statistic::Max,
+            bounds,
+        )
+    };
+    assert_eq!(outcome(lines(at_least(10)), FOR, |round, _| value(round)), "passed");
+    assert_eq!(
+        outcome(lines(at_least(20)), FOR, |round, _| value(round)),
+        "validator-0 expect/log"
+    );
+    assert_eq!(
+        outcome(lines(at_most(10)), FOR, |round, _| value(round)),
+        "validator-0 expect/log"
+    );
+    let incomplete = |_, _| failed(RpcFailure::Broken);
+    assert_eq!(
+        outcome(lines(at_most(10)), FOR, incomplete),
+        "validator-0 evidence/not-evaluated"
+    );
 }
 
 fn three_peers() -> Condition {

@@ -155,3 +155,23 @@ fn a_pod_without_a_volume_ends_the_run_if_a_step_removes_it() {
         assert!(!sim.judge.should_stop(), "the scenario declares the loss");
     }
 }
+
+#[test]
+fn a_node_is_not_blamed_for_the_data_that_a_new_pod_without_a_volume_lacks() {
+    for has_volume in [true, false] {
+        let mut sim = Sim::up(&plan(4));
+        sim.run(1000);
+        if !has_volume {
+            record_no_volume(&mut sim, 0);
+        }
+        sim.at += 1;
+        sim.sample(0, 0);
+        let report = sim.tear_down();
+        assert_eq!(
+            report.verdict == Class::SafetyViolated,
+            has_volume,
+            "{:#?}",
+            report.findings
+        );
+    }
+}

@@ -98,17 +98,11 @@ impl View {
         if expect.window == Window::Never {
             return false;
         }
-        match &expect.condition {
-            // Further blocks could break an upper bound.
-            Condition::Height(bounds) => bounds.at_most.is_none(),
-            // A transaction causes its own block, but not those that make it final.
-            Condition::Tx { .. } => self.chain.finality_depth() > 0 || self.run.plan().network.reports_finalized(),
-            Condition::Response(..)
-            | Condition::ServiceResponse(..)
-            | Condition::Version { .. }
-            | Condition::Restarts(_) => false,
-            _ => true,
+        // A transaction causes its own block, but not those that make it final.
+        if matches!(expect.condition, Condition::Tx { .. }) {
+            return self.chain.finality_depth() > 0 || self.run.plan().network.reports_finalized();
         }
+        expect.condition.traits().needs_blocks
     }
 
     /// Updates the demand after the other parts have processed `record`.

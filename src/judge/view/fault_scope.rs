@@ -123,7 +123,7 @@ impl FaultScopes {
     ) {
         let Step { action, during, .. } = &run.plan().steps[step];
         let (window, named) = match action {
-            Action::Expect(expect) if expect.condition.is_restored_by_revert() => {
+            Action::Expect(expect) if expect.condition.traits().is_restored_by_revert => {
                 (expect.window, expect.nodes.as_deref())
             }
             Action::Run(command) => (command.window, None),

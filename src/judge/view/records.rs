@@ -72,6 +72,13 @@ impl View {
     /// Updates the state from an observation of the whole network, which counts only before the teardown.
     fn observe_network(&mut self, record: &Record) {
         match record {
+            // A pod that replaces another one starts without the node's data.
+            Record::NoVolume { node, .. }
+                if let Some(node) = self.nodes.id_of(node)
+                    && self.nodes[node].polls().last().is_some() =>
+            {
+                self.on_data_lost(node);
+            }
             Record::Tx { id, event } => self.change = self.txs.on_event(&self.nodes, id, event),
             Record::DoubleSign {
                 height,

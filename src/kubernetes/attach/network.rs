@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
 use trialnet_agent::node_agent::protocol::AgentRequest;
-use trialnet_engine::backend::{BoxFuture, LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors};
+use trialnet_backend::{BoxFuture, LinkState, Links, NodeOps, Nodes, Pods, ProcessOp, Stressors};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, OnceCell, mpsc};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::node_agent::protocol::{AgentRequest, DiskRule, Feature, PodRules, Rules};
-use trialnet_engine::backend::{BoxFuture, Dns, unsupported};
+use trialnet_backend::{BoxFuture, Dns, unsupported};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::disk::{DiskActivity, DiskFault};

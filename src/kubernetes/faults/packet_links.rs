@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use serde::de::DeserializeOwned;
 use trialnet_agent::net::udp_probe::UdpProbe;
 use trialnet_agent::node_agent::protocol::{AgentRequest, ConnectionReport, OpenConnection};
-use trialnet_engine::backend::unsupported;
+use trialnet_backend::unsupported;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketShape};
 use trialnet_model::fault::port::PortShape;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Mutex;
 
-use trialnet_agent::binary::running::checksum;
+use trialnet_host::binary::running::checksum;
 use trialnet_model::sync::lock;
 
 use super::elf::FilePrefix;

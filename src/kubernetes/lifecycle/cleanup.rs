@@ -5,9 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Namespace;
-use trialnet_agent::process::process_table;
-use trialnet_agent::registry;
-use trialnet_agent::registry::ClusterLocation;
+use trialnet_host::process_table;
+use trialnet_host::registry;
+use trialnet_host::registry::ClusterLocation;
 use trialnet_model::error::InfraError;
 use trialnet_tasks as tasks;
 

@@ -11,8 +11,8 @@ use std::time::{Duration, SystemTime};
 use futures::stream::{self, StreamExt};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::{Resource, ResourceExt};
-use trialnet_agent::registry;
-use trialnet_agent::registry::{ClusterLocation, GcReport, RunEntry, RunLiveness};
+use trialnet_host::registry;
+use trialnet_host::registry::{ClusterLocation, GcReport, RunEntry, RunLiveness};
 use trialnet_model::error::InfraError;
 use trialnet_model::{Kubernetes, Ms};
 

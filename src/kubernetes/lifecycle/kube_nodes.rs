@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::ResourceExt;
 use serde_json::json;
 use tokio::time::Instant;
-use trialnet_agent::registry::GcReport;
+use trialnet_host::registry::GcReport;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, ObjectPatch, Provider};
 use trialnet_tasks::join_all;

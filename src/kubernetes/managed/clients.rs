@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Service;
 use tokio::time::Instant;
 use trialnet_agent::net::client::Dialed;
 use trialnet_agent::net::proxy::PortProxies;
-use trialnet_engine::backend::{BoxFuture, Clients, Nodes, Objects as _, unsupported};
+use trialnet_backend::{BoxFuture, Clients, Nodes, Objects as _, unsupported};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::port::{ClientPlace, PortSample, PortShapes};
 use trialnet_model::plan::clients::KubeService;

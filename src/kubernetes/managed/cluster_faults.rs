@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use trialnet_engine::backend::{BoxFuture, ClusterFaults, KubeNodeDisruption};
+use trialnet_backend::{BoxFuture, ClusterFaults, KubeNodeDisruption};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::process::{KubeNodeEvidence, KubeNodeState};
 use trialnet_model::sync::lock;

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use trialnet_engine::backend::{BoxFuture, NodeOps, Objects};
+use trialnet_backend::{BoxFuture, NodeOps, Objects};
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::kubernetes::objects::{Change, DeployedGroup};

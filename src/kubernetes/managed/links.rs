@@ -7,7 +7,7 @@ use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
 use trialnet_agent::net::udp_probe::UdpProbe;
 use trialnet_agent::supervise::protocol::{SocketReport, SupervisorRequest};
-use trialnet_engine::backend::{BoxFuture, LinkState, Links, unsupported};
+use trialnet_backend::{BoxFuture, LinkState, Links, unsupported};
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, LinkShape, PacketEvidence, ProbeBurst};
 use trialnet_model::record::traffic::{Bypass, Socket, Traffic, direct_routes};

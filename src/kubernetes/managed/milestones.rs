@@ -60,6 +60,9 @@ fn describe_wait(pod: Option<&Pod>) -> Option<String> {
     };
     Some(
         match (&pod.unschedulable, &pod.host, pod.containers.iter().find(is_pending)) {
+            (Some((_, message)), None, _) if message.contains("unbound immediate PersistentVolumeClaims") => {
+                "waiting for a volume".to_owned()
+            }
             (Some((_, message)), None, _) => format!("cannot be scheduled yet: {message}"),
             (None, None, _) if pod.has_persistent_volume => "waiting for a volume and a cluster node".to_owned(),
             (None, None, _) => "waiting for a cluster node".to_owned(),

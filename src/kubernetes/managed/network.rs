@@ -11,7 +11,7 @@ use backon::Retryable as _;
 use itertools::Itertools as _;
 use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_engine::backend::{BoxFuture, NodeOps, Nodes, Pods, ProcessOp, unknown_component};
+use trialnet_backend::{BoxFuture, NodeOps, Nodes, Pods, ProcessOp, unknown_component};
 use trialnet_model::definition::spec::{Component, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput};

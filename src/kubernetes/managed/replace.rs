@@ -16,7 +16,7 @@ use kube::core::ApiResource;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_engine::backend::unknown_component;
+use trialnet_backend::unknown_component;
 use trialnet_model::Removal;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};

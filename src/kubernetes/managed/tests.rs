@@ -31,7 +31,7 @@ fn running_pod(spec: &NodeSpec) -> Value {
 
 #[tokio::test(start_paused = true)]
 async fn requests_and_their_size_are_linear_in_a_thousand_nodes() {
-    trialnet_agent::host::raise_file_limit();
+    trialnet_host::resources::raise_file_limit();
     let (specs, addresses) = large_network(1000);
     let options = options(&specs);
     let running: Value = specs.iter().map(running_pod).collect();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
-use trialnet_engine::backend::{BoxFuture, Clocks, Disks, Mounts, Pods, Stressors, Volumes, unsupported};
+use trialnet_backend::{BoxFuture, Clocks, Disks, Mounts, Pods, Stressors, Volumes, unsupported};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::disk::DiskCommand;

@@ -9,7 +9,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde_json::json;
 use trialnet_agent::OBSERVE;
-use trialnet_engine::backend::Observer;
+use trialnet_backend::Observer;
 use trialnet_model::definition::spec::{Addresses, ObserverFile};
 use trialnet_model::error::InfraError;
 

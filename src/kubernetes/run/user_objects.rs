@@ -1,5 +1,6 @@
 //! Creates, changes and reads the user's own objects in a run's namespace: manifests, Helm releases and patches.
 
+mod chart_checksum;
 mod cluster_scoped;
 mod helm;
 mod post_renderer;
@@ -7,7 +8,7 @@ mod releases;
 
 use serde_json::Value;
 use tokio::sync::OnceCell;
-use trialnet_engine::backend::{BoxFuture, Objects};
+use trialnet_backend::{BoxFuture, Objects};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::files::template_text::TemplateText;
 use trialnet_model::kubernetes::objects::Change;
@@ -42,6 +43,14 @@ impl UserObjects {
         self.kinds
             .get_or_try_init(|| Box::pin(Kinds::discover(&self.api)))
             .await
+    }
+
+    /// Pins the chart of a change that a later step makes, so that the step deploys no edit from the meantime.
+    pub(crate) fn pin(&self, change: &Change) -> Result<(), InfraError> {
+        match change {
+            Change::Release(release) => self.releases.pin_chart(release),
+            Change::Apply(_) | Change::Patch { .. } => Ok(()),
+        }
     }
 
     /// Checks that the cluster knows the kinds of a change's objects, and that they are removed with the run.

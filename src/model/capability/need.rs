@@ -53,7 +53,7 @@ needs! {
     CLUSTER_NODE: OwnClusterNode, "give each target a cluster node of its own",
         "target the node itself with `kill` or `pause`";
     REMOVE_POD: Pod, "remove a pod",
-        "use `method = \"process\"`";
+        "kill the process instead, with a plain `kill`";
     CONTAINER: Pod, "detect the replacement of a container",
         "remove `on_restart`";
     STRESS: Pod, "confine its load to one container",

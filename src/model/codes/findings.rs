@@ -387,7 +387,12 @@ finding_codes! {
         "an expected log line is missing, or a forbidden one appeared",
         "The expectation searches the lines logged since the start of the last preceding step that is not an \
          expectation. Every checked node must log the line, unless `any = true`. With `never = true`, it searches all \
-         lines of the run, including the shutdown.";
+         lines of the run, including the shutdown. With a bound such as `at_least`, the finding has each node's \
+         number of lines.";
+    ExpectSubscription = "expect/subscription", Network,
+        "a node's subscription did not deliver the expected events",
+        "Trialnet subscribes to each node over a WebSocket. With `every_block`, the finding has the number of blocks \
+         that the node committed without sending an event within 3s. Otherwise it has the number of events.";
     ExpectSeries = "expect/series", Network,
         "a statistic of a series is not within its bounds",
         "The finding has the statistic of each node, over the values since the step began. The HTML report plots the \
@@ -433,6 +438,10 @@ finding_codes! {
         "Latency counts from the time at which a transaction was due until a quorum was observed to have its block, \
          so it includes up to one poll interval. Transactions that are still waiting at the end of the window count \
          once they are older than the bound.";
+    ExpectCommitted = "expect/committed", Network,
+        "too few of a load's transactions were committed",
+        "The share is that of all transactions that were sent to a node. The finding says how many were refused, \
+         failed in their blocks, or are in no block. A transaction for a node that is down counts as refused.";
     ExpectLoad = "expect/load", Network,
         "the chain did not commit the transactions of a load",
         "The nodes were down or rejected every transaction, the last transactions failed in their blocks, or an \

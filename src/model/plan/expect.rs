@@ -1,12 +1,14 @@
 //! What the judge checks: expectations and invariants.
 
+mod traits;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::traits::{Traits, Violation};
 use crate::plan::clients::KubeService;
-use crate::record::Query;
 use crate::record::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
 use crate::record::reading::Predicate;
 use crate::series::{BuiltinSeries, SeriesCondition};
@@ -38,6 +40,17 @@ pub enum ExpectScope<'a> {
 }
 
 impl Expect {
+    /// Returns an expectation that names no nodes.
+    #[must_use]
+    pub const fn of_network(condition: Condition, window: Window) -> Self {
+        Self {
+            condition,
+            nodes: None,
+            window,
+            any_node: false,
+        }
+    }
+
     /// Returns whether later templates can read the tested value, if the step has an ID.
     #[must_use]
     pub fn keeps_value(&self) -> bool {
@@ -82,7 +95,7 @@ pub enum Window {
     Never,
 }
 
-/// The condition of an expectation.
+/// The source of an expectation's values, and their test. Several keywords of the language can lower to one source.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
@@ -109,14 +122,12 @@ pub enum Condition {
     /// A statistic of a series. Those of a load are [`Self::Load`].
     Series(Box<SeriesCondition>),
     /// The version string that the node reports.
-    Version {
-        /// The exact version string that the node must report.
-        is: String,
-    },
+    /// `equals` may also be the name of a version of the scenario.
+    Version(Box<Predicate>),
     /// The validator set as the nodes report it.
     Validators {
         /// The expected number of validators; `None` for any.
-        count: Option<u64>,
+        count: Option<Bounds>,
         /// The expected voting power by node name. Other validators are allowed, unless `count` rules them out.
         powers: BTreeMap<NodeName, u64>,
     },
@@ -142,7 +153,8 @@ pub enum Condition {
         /// The required state.
         state: crate::plan::ibc::PacketState,
     },
-    /// The throughput or latency of a load, over the whole window.
+    /// A goal of a load: over a `for` window, over five block times `within` a timeout, or else over the whole load.
+    /// For the committed share, `within` is the time that the last transactions may take.
     Load {
         /// The ID of the load.
         of: String,
@@ -158,41 +170,6 @@ pub enum Condition {
         /// The validators that double-signed.
         against: Vec<NodeName>,
     },
-}
-
-impl Condition {
-    /// Returns whether the condition can become true merely because a fault ends. If it is awaited under a fault, it
-    /// must then be met before the scenario ends that fault.
-    #[must_use]
-    pub const fn is_restored_by_revert(&self) -> bool {
-        // No wildcard: a wrong default would let a new expectation pass after the fault that it must tolerate.
-        match self {
-            Self::Height(_)
-            | Self::Progress { .. }
-            | Self::Finality(_)
-            | Self::Series(_)
-            | Self::Tx { .. }
-            | Self::Response(..)
-            | Self::ServiceResponse(..) => true,
-            // These have their own rules for faults.
-            Self::Halt { .. } | Self::Recovery { .. } | Self::Load { .. } => false,
-            // These wait for an event, which may well be a consequence of the revert.
-            Self::Log(_) | Self::Evidence { .. } | Self::Packet { .. } | Self::Reorg(_) | Self::Restarts(_) => false,
-            // No fault changes these.
-            Self::Version { .. } | Self::Validators { .. } | Self::Balances => false,
-        }
-    }
-
-    /// Returns the observer's query whose result the condition tests, if the observer records it only on request.
-    #[must_use]
-    pub const fn tested_query(&self) -> Option<Query> {
-        match (self, self.builtin_series()) {
-            (Self::Validators { .. }, _) => Some(Query::Validators),
-            (_, Some(BuiltinSeries::Peers)) => Some(Query::Peers),
-            (_, Some(BuiltinSeries::Round)) => Some(Query::Round),
-            _ => None,
-        }
-    }
 }
 
 /// What an `expect.finality` requires. Only blocks above the highest head at the start of the step count, because the

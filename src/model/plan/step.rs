@@ -139,7 +139,6 @@ pub enum StartCondition {
 /// The action of a step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[expect(clippy::large_enum_variant, reason = "a plan has at most 10,000 steps")]
 pub enum Action {
     /// Injects a fault; returns when its effect is verified.
     Fault(Fault),

@@ -123,7 +123,7 @@ pub enum Threshold<T> {
     Percent(f64),
 }
 
-/// What an `expect.throughput` or `expect.latency` requires of the transactions that are committed in its window.
+/// What an expectation requires of the transactions of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LoadGoal {
@@ -131,6 +131,19 @@ pub enum LoadGoal {
     Throughput(Threshold<f64>),
     /// This percentile of the latencies, from 1 to 100, is at most the threshold.
     Latency(u64, Threshold<Ms>),
+    /// At least this percentage of all transactions that were sent to a node has succeeded.
+    Committed(f64),
+}
+
+impl LoadGoal {
+    /// Returns the shortest period in which the goal can be measured.
+    #[must_use]
+    pub fn shortest_period(self, block_time: Ms) -> Ms {
+        match self {
+            Self::Latency(_, Threshold::Absolute(most)) => (block_time * MIN_BLOCKS).max(most * 2),
+            Self::Latency(..) | Self::Throughput(_) | Self::Committed(_) => block_time * MIN_BLOCKS,
+        }
+    }
 }
 
 impl fmt::Display for LoadGoal {
@@ -143,6 +156,7 @@ impl fmt::Display for LoadGoal {
             Self::Latency(percent, Percent(share)) => {
                 write!(f, "at most {share}% of the fault-free p{percent} latency")
             }
+            Self::Committed(share) => write!(f, "at least {share}% of the transactions committed"),
         }
     }
 }

@@ -35,6 +35,9 @@ pub struct Predicate {
     pub at_least: Option<Value>,
     /// The inclusive upper bound, in the same form.
     pub at_most: Option<Value>,
+    /// A text that must be a part of a string, or of the JSON text of any other value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contains: Option<String>,
     /// A regular expression that must match a part of a string, or of the JSON text of any other value.
     pub matches: Option<String>,
     /// Whether the value must be equal on all checked nodes. [`Self::test`] ignores this part.
@@ -100,6 +103,21 @@ pub fn compile_regex(pattern: &str) -> Result<Regex, String> {
 }
 
 impl Predicate {
+    /// Returns the test that a value equals `expected`.
+    pub fn equal_to(expected: impl Into<Value>) -> Self {
+        Self {
+            equals: Some(expected.into()),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the text of `equals`, if that is the only test and a string.
+    #[must_use]
+    pub fn only_text(&self) -> Option<&str> {
+        let text = self.equals.as_ref()?.as_str()?;
+        (*self == Self::equal_to(text)).then_some(text)
+    }
+
     /// Tests a value. Returns `None` if there is a bound and the value is not a number.
     #[must_use]
     pub fn test(&self, value: &Value) -> Option<bool> {
@@ -122,6 +140,9 @@ impl Predicate {
             };
             holds &= is_within(number?, least, most);
         }
+        if let Some(part) = &self.contains {
+            holds &= text_of(value).contains(part);
+        }
         if let Some(pattern) = &self.matches {
             holds &= compile_regex(pattern).ok()?.is_match(text_of(value).as_bytes());
         }
@@ -141,6 +162,7 @@ impl fmt::Display for Predicate {
             self.equals.as_ref().map(|value| format!("equal to {value}")),
             self.at_least.as_ref().map(|min| format!("at least {}", text_of(min))),
             self.at_most.as_ref().map(|max| format!("at most {}", text_of(max))),
+            self.contains.as_ref().map(|part| format!("containing \"{part}\"")),
             self.matches.as_ref().map(|pattern| format!("matching /{pattern}/")),
             self.same.then(|| "equal on all nodes".to_owned()),
             self.fails.as_ref().map(|part| format!("fails with \"{part}\"")),

@@ -62,9 +62,27 @@ fn from_2_to_3(document: Document, tree: &mut Json) -> Result<()> {
     }
 }
 
-/// These documents have only gained optional keys and variants. The suites of format 3 become journals in
-/// `report/suite/migration.rs`.
-const fn from_3_to_4(_: Document, _: &mut Json) -> Result<()> {
+/// The suites of format 3 become journals in `report/suite/migration.rs`.
+fn from_3_to_4(document: Document, tree: &mut Json) -> Result<()> {
+    let path = match document {
+        Document::Plan => "steps/*/action/expect/condition",
+        Document::Record => "record/step-sent/step/action/expect/condition",
+        // These have only gained optional keys and variants.
+        Document::Report | Document::Entry => return Ok(()),
+    };
+    for condition in tree.select(path) {
+        // These two conditions could only test for equality.
+        for version in condition.select("version") {
+            *version = Json::of(json!({ "equals": version.get("is"), "same": false }))?;
+        }
+        for validators in condition.select("validators") {
+            if let Some(count) = validators.remove("count")
+                && !count.to_value()?.is_null()
+            {
+                validators.insert("count", json!({ "at_least": count, "at_most": count }))?;
+            }
+        }
+    }
     Ok(())
 }
 

@@ -32,6 +32,8 @@ pub(super) struct ExpressionSearch {
     has_regex: bool,
     /// Whether a line was too long to rule out a match.
     pub(super) has_gap: bool,
+    /// The number of lines that have matched, for all expressions together.
+    pub(super) count: u64,
 }
 
 impl ExpressionSearch {
@@ -119,11 +121,14 @@ impl ExpressionSearch {
             let start = start.min(line_as_written.len());
             for expression in &mut self.expressions {
                 if !expression.has_matched
-                    && expression.excerpts.len() < MAX_MATCHES
                     && let Some(found) = expression.regex.find_at(line_as_written, start)
                     && (is_finished || matches_every_continuation(&expression.regex, line_as_written, start))
                 {
                     expression.has_matched = true;
+                    self.count += 1;
+                    if expression.excerpts.len() >= MAX_MATCHES {
+                        continue;
+                    }
                     // The excerpt must not end inside a secret.
                     let masked = self.secrets.mask(&unmasked);
                     expression

@@ -4,7 +4,8 @@
 use trialnet_model::codes::scenario as code;
 use trialnet_model::fault::timeline::{Activity, Point};
 use trialnet_model::quorum::ExpectedLiveness::{MustHalt, MustProgress, Undetermined};
-use trialnet_model::series::BuiltinSeries;
+use trialnet_model::record::load::LoadGoal;
+use trialnet_model::series::{BuiltinSeries, Counter, Series};
 use trialnet_model::{
     Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, Plan, StartCondition, Step, Targets, Window,
 };
@@ -82,6 +83,9 @@ impl<'a> Analyzer<'a> {
                     Some(series) if series == BuiltinSeries::BlockTime || series.is_participation() && needs_some => {
                         self.check_progress(step, RequiredProgress::new("expect", step.index));
                     }
+                    None if matches!(tested.series, Series::Counter(Counter::MissedBlocks(_))) => {
+                        self.check_progress(step, RequiredProgress::new("expect", step.index));
+                    }
                     _ => {}
                 }
             }
@@ -89,6 +93,8 @@ impl<'a> Analyzer<'a> {
                 let sent = self.find_earlier_step(of, step).unwrap_or(step.index);
                 self.check_progress(step, RequiredProgress::new("expect.tx", sent));
             }
+            // A goal for a whole load needs no further block if the load's transactions are committed.
+            Condition::Load { goal, .. } if expect.window == Window::Now || matches!(goal, LoadGoal::Committed(_)) => {}
             Condition::Load { .. } => self.check_progress(step, RequiredProgress::new("expect", step.index)),
             Condition::Evidence { .. } if waits => {
                 self.check_progress(step, RequiredProgress::new("expect.evidence", 0));
@@ -99,7 +105,7 @@ impl<'a> Analyzer<'a> {
             | Condition::Tx { .. }
             | Condition::Evidence { .. }
             | Condition::Finality(_)
-            | Condition::Version { .. }
+            | Condition::Version(_)
             | Condition::Validators { .. }
             | Condition::Log(_)
             | Condition::Response(..)

@@ -63,9 +63,12 @@ impl Analyzer<'_> {
             return (is_demanded && holds_down)
                 .then(|| format!("this expectation cannot be met during `{id}`, which keeps one of its nodes down"));
         }
-        let is_load = matches!(expect.condition, Condition::Load { .. });
+        let is_load = matches!(
+            (&expect.condition, expect.window),
+            (Condition::Load { .. }, Window::For(_))
+        );
         let is_limited =
-            is_load || matches!(expect.window, Window::Within(_)) && expect.condition.is_restored_by_revert();
+            is_load || matches!(expect.window, Window::Within(_)) && expect.condition.traits().is_restored_by_revert;
         let length = length.filter(|length| *length > Ms(0) && is_limited)?;
         let left = self.estimate_end(schedule, lifetime, (step, expect))?.since(start);
         if !is_load && self.sums.after(lifetime.interval.begins.step).liveness == MustHalt {

@@ -86,11 +86,14 @@ fn estimate_length(plan: &Plan, step: &Step, start: Option<Ms>) -> Option<Ms> {
         Action::Fault(_) | Action::Heal { .. } | Action::Tx(_) => Some(Ms(0)),
         Action::Expect(expect) => match (&expect.condition, expect.window) {
             (_, Window::For(time)) => Some(time),
+            // The step may wait for the end of the load.
+            (Condition::Load { .. }, _) => None,
             (_, Window::Now | Window::Never) => Some(Ms(0)),
             (Condition::Progress { blocks }, _) => time_of(*blocks),
             (Condition::Height(bounds), _) => Some(time_of_height(plan, bounds.at_least.unwrap_or(0))?.since(start?)),
             (Condition::Tx { .. }, _) => time_of(TX_BLOCKS),
             (Condition::Finality(Finality::Advances(_)), _) => Some(network.epoch()? * FINALITY_EPOCHS),
+            // An unknown length only turns off the warnings about faults that are too short.
             _ => None,
         },
         _ => None,

@@ -6,6 +6,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::matrix::insert_dotted;
+use super::network::INHERITED_KEYS;
 
 /// The group that `validators = N` stands for.
 const VALIDATOR_GROUP: &str = "validator";
@@ -57,6 +58,39 @@ pub(crate) fn add_default_roles(root: &mut DeTable<'_>) -> bool {
         }
     }
     is_changed
+}
+
+/// Moves the settings of groups from each network to those of its groups that lack them. Tables are merged key by key.
+/// The groups must have their roles, because only validators get `power`.
+pub(crate) fn inherit_settings(root: &mut DeTable<'_>) {
+    for network in networks(root) {
+        let settings: Vec<_> = INHERITED_KEYS
+            .iter()
+            .filter_map(|key| network.remove_entry(*key))
+            .collect();
+        let groups = network.get_mut("groups").and_then(as_table).into_iter().flatten();
+        for group in groups.filter_map(|(_, group)| as_table(group)) {
+            let is_validator = group.get("role").and_then(|role| role.get_ref().as_str()) == Some("validator");
+            for (key, value) in settings
+                .iter()
+                .filter(|(key, _)| is_validator || key.get_ref() != "power")
+            {
+                add_missing(group, key, value);
+            }
+        }
+    }
+}
+
+fn add_missing<'i>(table: &mut DeTable<'i>, key: &Spanned<Cow<'i, str>>, value: &Spanned<DeValue<'i>>) {
+    let Some(own) = table.get_mut(key.get_ref().as_ref()) else {
+        table.insert(key.clone(), value.clone());
+        return;
+    };
+    if let (Some(own), DeValue::Table(defaults)) = (as_table(own), value.get_ref()) {
+        for (key, value) in defaults {
+            add_missing(own, key, value);
+        }
+    }
 }
 
 /// Returns `[network]`, and the tables in `[networks]`.

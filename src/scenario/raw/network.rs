@@ -10,7 +10,7 @@ use super::definition::{Chain, Executable};
 use super::objects::Deploy;
 use super::overrides::{Genesis, ProcessSettings};
 use super::read::{At, Input, Read};
-use super::table::{Definitions, keywords, tables};
+use super::table::{Definitions, Field, Fields, keywords, tables};
 use super::value::{Config, LinkLatency, Named, Power, Selectors};
 use crate::diag::Problem;
 
@@ -72,6 +72,7 @@ tables! {
         /// Uses existing pods as the nodes instead of creating them. Kubernetes only.
         attach: Attach,
         ..process: ProcessSettings,
+        ..defaults: GroupDefaults,
     }
 
     /// An account that the genesis funds. Without `mnemonic` and `address`, trialnet generates its mnemonic.
@@ -196,6 +197,40 @@ tables! {
         components: Named<Executable>,
         ..executable: Executable,
         ..process: ProcessSettings,
+    }
+}
+
+/// The settings of a group that `[network]` can have for all groups, besides those that it validates itself.
+pub(super) const INHERITED_KEYS: [&str; 10] = [
+    "power",
+    "start",
+    "sync",
+    "peers",
+    "topology",
+    "seeds",
+    "resources",
+    "selector",
+    "deploy",
+    "context",
+];
+
+/// The [`INHERITED_KEYS`] in `[network]`. They are only for the schema: `inherit_settings` moves them to the groups.
+#[derive(Default)]
+pub(crate) struct GroupDefaults;
+
+impl Fields for GroupDefaults {
+    fn fields() -> Vec<Field> {
+        let mut fields = Group::fields();
+        fields.retain(|field| INHERITED_KEYS.contains(&field.key));
+        for field in &mut fields {
+            field.doc = "The default of this setting for all groups.";
+        }
+        fields
+    }
+
+    /// Only a network without groups still has such a key, which is an error of its own.
+    fn read_field(&mut self, entry: &Input<'_, '_>, _: &mut Vec<Problem>) -> bool {
+        INHERITED_KEYS.contains(&entry.name)
     }
 }
 

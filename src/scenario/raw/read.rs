@@ -101,11 +101,16 @@ impl<'a, 'i> Input<'a, 'i> {
     }
 
     pub(crate) fn read<T: Read>(&self, out: &mut Vec<Problem>) -> Option<At<T>> {
-        Some(At {
+        Some(self.locate(T::read(self, out)?))
+    }
+
+    /// Returns `value` with the source spans of this entry.
+    pub(crate) fn locate<T>(&self, value: T) -> At<T> {
+        At {
             key: self.key.clone(),
             at: self.at.clone(),
-            value: T::read(self, out)?,
-        })
+            value,
+        }
     }
 
     /// Reports that the value does not have the type `expected`, with `help` unless it is empty. Always returns `None`.

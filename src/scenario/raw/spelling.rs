@@ -1,9 +1,10 @@
 //! Suggestions for a key that a table does not have.
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::series::Statistic;
 
 use super::read::Input;
-use crate::diag::{Problem, list, nearest};
+use crate::diag::{Problem, Span, list, nearest};
 
 /// The most keys that a hint lists.
 const MAX_LISTED: usize = 13;
@@ -12,7 +13,7 @@ const MAX_LISTED: usize = 13;
 const COMMON_KEYS: [(&str, &str); 6] = [
     (
         "`rpc`",
-        "request, params, grpc, body, headers, port, equals, at_least, at_most, matches, same, nodes, within, for",
+        "request, params, grpc, body, port, equals, at_least, at_most, contains, matches, same, nodes, within, for",
     ),
     (
         "a group",
@@ -35,8 +36,13 @@ const COMMON_KEYS: [(&str, &str); 6] = [
 
 /// Words that are often guessed, and the key that is meant. An entry applies only in a table that has the key.
 const GUESSES: &[(&[&str], &str)] = &[
-    (&["kill_pod", "delete_pod", "pod_kill", "delete", "crash"], "kill"),
-    (&["wipe", "shutdown"], "stop"),
+    (
+        &["kill_pod", "pod_kill", "pod_delete", "restart_pod", "delete"],
+        "delete_pod",
+    ),
+    (&["evict_pod", "eviction"], "evict"),
+    (&["crash"], "kill"),
+    (&["shutdown"], "stop"),
     (&["reboot"], "restart"),
     (&["freeze", "suspend", "hang"], "pause"),
     (&["split"], "partition"),
@@ -63,11 +69,14 @@ const GUESSES: &[(&[&str], &str)] = &[
         "series",
     ),
     (&["query", "value", "http"], "rpc"),
-    (&["statistic", "stat", "percentile"], "of"),
+    (&["stat", "aggregate"], "statistic"),
+    (&["includes", "has"], "contains"),
+    (&["regex", "pattern"], "matches"),
+    (&["websocket", "subscribe", "events"], "subscription"),
+    (&["load"], "of"),
     (&["stall", "no_progress", "stopped"], "halt"),
     (&["transactions", "tps"], "throughput"),
-    (&["p50", "p90", "p95", "p99"], "percentile"),
-    (&["node", "target", "targets"], "nodes"),
+    (&["target", "targets"], "nodes"),
     (&["duration", "down"], "for"),
     (&["timeout"], "within"),
     (&["tps"], "rate"),
@@ -102,13 +111,8 @@ pub(crate) const EXPECT_REJECTION: &str =
 
 const ONE_BALANCE: &str = "`expect.balances` checks the total supply; for one account, write `expect.rpc = { request = \
     \"/cosmos/bank/v1beta1/balances/{{ accounts.bob.address }}#/balances/0/amount\", equals = 15, within = \"10s\" }`";
-const GROUP_PEERS: &str =
-    "each group lists its own peers, as in `groups.hidden = { role = \"validator\", peers = [\"group:sentry\"] }`";
-const JAILING: &str = "the step `validators = { jailed = \"validator-3\" }` waits until the chain jails a \
- validator that \
-    is down, and `validators = { unjail = \"validator-3\" }` unjails it";
-const ALL_COMMITTED: &str = "a run fails by itself if the chain drops the transactions that it has accepted; to bound \
-    their rate, write `expect.throughput = { at_least = 40, for = \"10s\" }`";
+const JAILING: &str = "the step `validators = { jailed = \"validator-3\" }` waits until the chain jails a validator \
+    that is down, and `unjail = \"validator-3\"` unjails it";
 
 /// Keys that belong elsewhere, as (title of the table, key, advice). An empty key stands for any.
 const MISPLACED: &[(&str, &str, &str)] = &[
@@ -119,52 +123,43 @@ const MISPLACED: &[(&str, &str, &str)] = &[
          `duration = \"30s\"` and `kinds = [\"kill\", \"pause\"]`",
     ),
     (
-        "`log`",
-        "for",
-        "a line has no duration: use `within` if it must appear, or `never = true` if not",
-    ),
-    (
-        "`recovery`",
-        "nodes",
-        "write `expect.recovery = {}`: it waits for the targets of the latest fault, or of the step whose `id` \
-         is in `of`",
-    ),
-    ("`network`", "peers", GROUP_PEERS),
-    ("`network`", "topology", GROUP_PEERS),
-    (
         "`tx`",
         "fee",
         "trialnet pays the fee that the nodes require; `gas_price` in `[network.config]` sets its price",
     ),
-    (
-        "`halt`",
-        "nodes",
-        "a halt is that of the whole chain; for one node, write `expect.lag = { nodes = \"validator-3\", at_least = 3, \
-         within = \"30s\" }`",
-    ),
-    (
-        "`block_time`",
-        "at_least",
-        "for a lower bound, write `expect.series = { name = \"block_time\", of = \"p50\", at_least = \"1s\", \
-         for = \"10s\" }`",
-    ),
     ("`tx`", "unjail", JAILING),
-    ("a step", "unjail", JAILING),
+    (
+        "a step",
+        "wipe",
+        "`wipe` is a key of a fault that takes nodes down: `restart = { nodes = \"validator-3\", wipe = true }`",
+    ),
     ("a step", "jail", JAILING),
     ("`expect`", "jailed", JAILING),
     ("`expect`", "balance", ONE_BALANCE),
     ("`balances`", "", ONE_BALANCE),
-    ("`expect`", "committed", ALL_COMMITTED),
-    ("`expect.tx`", "at_least", ALL_COMMITTED),
-    ("`expect.tx`", "fails", EXPECT_REJECTION),
-    ("`expect.tx`", "code", EXPECT_REJECTION),
-    ("`expect.tx`", "error", EXPECT_REJECTION),
     (
         "`restart`",
         "for",
         "a restart starts the nodes again at once: to keep them down for a time, write `stop` with the same keys",
     ),
 ];
+
+/// Returns the error for a key of the grammar that has no meaning for `subject`, such as "`halt`".
+pub(crate) fn meaningless_key(key: &str, span: &Span, subject: &str, reason: &str) -> Problem {
+    let problem = Problem::new(code::NO_EFFECT, span, format!("`{key}` has no meaning for {subject}"));
+    problem.label("no meaning here").help(reason)
+}
+
+/// Returns the statistic that a key such as `average` or `p95` was meant to choose.
+fn statistic_named_by(key: &str) -> Option<Statistic> {
+    match key {
+        "average" | "avg" => Some(Statistic::Mean),
+        "median" => Some(Statistic::Percentile(50)),
+        // These are more often meant as bounds.
+        "min" | "max" | "first" => None,
+        _ => key.parse().ok(),
+    }
+}
 
 /// Returns the error for a key that is not one of `known`, which are (key, documentation) pairs.
 pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static str, &str)]) -> Problem {
@@ -174,6 +169,19 @@ pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static
     let is_misplaced = |(table, key, _): &&(&str, &str, &str)| *table == title && (key.is_empty() || *key == name);
     if let Some((.., advice)) = MISPLACED.iter().find(is_misplaced) {
         return problem.help(*advice);
+    }
+    let has_key = |wanted: &str| known.iter().any(|(key, _)| *key == wanted);
+    if has_key("statistic")
+        && let Some(statistic) = statistic_named_by(name)
+    {
+        problem.meant_key = Some("statistic");
+        return problem.help(format!(
+            "write `statistic = \"{statistic}\"`, and give its bound in `at_most` or `at_least`"
+        ));
+    }
+    // This is `expect.tx`, whose title is that of the step.
+    if title == "`tx`" && has_key("of") && ["fails", "code", "error"].contains(&name) {
+        return problem.help(EXPECT_REJECTION);
     }
     if title == "a step" && ACTION_KEYS.contains(&name) {
         problem.meant_key = Some(if name == "within" { "expect.progress" } else { "kill" });

@@ -10,7 +10,6 @@ use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::number::would_round;
 use trialnet_model::plan::command::CommandLine;
-use trialnet_model::record::load::Threshold;
 use trialnet_model::sync::lock;
 use trialnet_template::MAX_SEGMENTS;
 
@@ -257,25 +256,6 @@ impl Read for Advances {
 
     fn schema(definitions: &mut Definitions) -> Value {
         json!({ "anyOf": [bool::schema(definitions), u64::schema(definitions)] })
-    }
-}
-
-impl<T: Read> Read for Threshold<T> {
-    fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        match from
-            .value
-            .as_str()
-            .and_then(|text| text.strip_suffix('%'))
-            .map(str::parse::<f64>)
-        {
-            Some(Ok(percent)) if percent > 0.0 && percent.is_finite() => Some(Self::Percent(percent)),
-            Some(_) => from.wrong_type("a positive percentage", "write `\"80%\"`", out),
-            None => T::read(from, out).map(Self::Absolute),
-        }
-    }
-
-    fn schema(definitions: &mut Definitions) -> Value {
-        json!({ "anyOf": [T::schema(definitions), { "type": "string", "pattern": "^[0-9.]+%$" }] })
     }
 }
 

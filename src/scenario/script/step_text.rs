@@ -7,24 +7,11 @@ use trialnet_model::Ms;
 use trialnet_model::codes::scenario as code;
 
 use crate::document::format_step;
+use crate::fault_type::FaultType;
+use crate::paths;
 use crate::step::{ActionSpec, StepSpec};
-use crate::validate::steps::keys::COMMON_KEYS;
-use crate::{paths, raw};
-
-/// The actions that have no default ID.
-const ACTIONS_WITHOUT_ID: [&str; 9] = [
-    "mine",
-    "expect",
-    "wait",
-    "heal",
-    "join",
-    "start",
-    "run",
-    "restore",
-    "api_outage",
-];
-/// The actions that accept `continue`.
-const ACTIONS_THAT_CONTINUE: [&str; 4] = ["expect", "run", "upgrade", "rollback"];
+use crate::step_type::{OnFailure, StepTraits};
+use crate::validate::steps::keys::ACTIONS;
 
 /// One step, with the text and the comments that it was written with.
 #[derive(Clone, Debug)]
@@ -82,8 +69,13 @@ impl StepText {
 
     /// Returns the key of the step's action, if a step with that action always has an ID.
     pub(super) fn action_with_id(&self) -> Option<&str> {
-        let mut own = raw::keys_of::<raw::Step>().into_iter().filter(|key| self.has(key));
-        own.find(|key| !COMMON_KEYS.contains(key) && !ACTIONS_WITHOUT_ID.contains(key))
+        let (keyword, traits) = self.action()?;
+        traits.has_default_id.then(|| FaultType::long_form(keyword))
+    }
+
+    fn action(&self) -> Option<(&'static str, StepTraits)> {
+        let keyword = ACTIONS.iter().find(|key| self.has(key))?;
+        Some((keyword, StepTraits::of(keyword)?))
     }
 
     /// Adds a key unless the step has it. Returns whether it was added.
@@ -135,7 +127,7 @@ impl StepText {
 
     /// Returns whether validation chooses or checks the step's nodes according to the active faults.
     pub(super) fn selects_targets(&self) -> bool {
-        !["expect", "wait", "heal", "join"].iter().any(|action| self.has(action))
+        self.action().is_none_or(|(_, traits)| traits.selects_targets)
     }
 
     /// Like [`Self::to_table`], for a step whose quorum analysis must not block later steps.
@@ -154,7 +146,10 @@ impl StepText {
     }
 
     pub(super) fn continue_on_failure(&mut self) {
-        if ACTIONS_THAT_CONTINUE.iter().any(|action| self.has(action)) {
+        if self
+            .action()
+            .is_some_and(|(_, traits)| traits.on_failure == OnFailure::CanContinue)
+        {
             self.set_default("continue", true);
         }
     }

@@ -77,10 +77,15 @@ fn check_never_versions(net: &CheckedNetwork, timeline: &Timeline, spans: &[Span
         .collect();
     let Some(reported) = reported else { return };
     let reported: BTreeSet<String> = reported.into_iter().flatten().collect();
-    let known = |is: &String| reported.contains(is) || net.plan.versions.contains_key(is);
+    let known = |is: &str| reported.contains(is) || net.plan.versions.contains_key(is);
     let unknown = |step: &Step| match &step.action {
         Action::Expect(expect) if expect.window == Window::Never => match &expect.condition {
-            Condition::Version { is } if !known(is) => Some((step.index, is.clone())),
+            Condition::Version(test)
+                if let Some(is) = test.only_text()
+                    && !known(is) =>
+            {
+                Some((step.index, is.to_owned()))
+            }
             _ => None,
         },
         _ => None,

@@ -15,7 +15,7 @@ use super::phase_results::CheckedNetwork;
 use super::reporter::Reporter;
 use super::steps::context::StepContext;
 use super::steps::generated::can_generate;
-use super::steps::is_healable;
+use super::steps::heal::is_healable;
 use super::steps::timeline::Timeline;
 use crate::compose::listing::Listing;
 use crate::diag::Span;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Capability, Invariants, Ms, Outcome, Timeouts};
 
+use super::expectations::finality::{finality_timeout, validate_max_finality_stall};
 use super::network::kubernetes::validate_observe;
 use super::phase_results::{CheckedNetwork, CheckedSettings};
 use super::reporter::Reporter;
-use super::steps::expect::finality::{finality_timeout, validate_max_finality_stall};
 use super::steps::generated::is_generated;
 use super::steps::select::resolve_any_node;
 use super::values::MAX_DURATION;

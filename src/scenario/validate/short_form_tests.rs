@@ -200,3 +200,92 @@ fn a_fault_that_will_end_before_its_expectation_gets_a_warning() {
         assert_eq!(codes == [code::FAULT_TOO_SHORT], is_too_short, "{steps}: {codes:?}");
     }
 }
+
+#[test]
+fn other_spellings_have_the_plan_of_the_usual_one() {
+    let kubernetes = crate::Options {
+        backend: trialnet_model::BackendKind::Kubernetes,
+        ..options()
+    };
+    let plan_of = |steps| {
+        load_all_text("a.toml", &scenario(steps), &kubernetes)
+            .unwrap()
+            .remove(0)
+            .plan
+            .into_first()
+    };
+    for (other, usual) in [
+        (
+            "delete_pod = 'validator-1'; expect.recovery = true",
+            "kill = { nodes = 'validator-1', method = 'delete' }; expect.recovery = {}",
+        ),
+        (
+            "evict = { node = 'validator-1' }",
+            "kill = { nodes = 'validator-1', method = 'evict' }",
+        ),
+        (
+            "tx = { value = 'a=b', nodes = ['validator-2'] }",
+            "tx = { value = 'a=b', node = 'validator-2' }",
+        ),
+        ("expect.progress = { at_least = 3 }", "expect.progress = 3"),
+        ("expect.log = 'commit'", "expect.log = { contains = 'commit' }"),
+        (
+            "expect.series = { name = 'block_time', of = 'p90', at_most = '2s', for = '10s' }",
+            "expect.block_time = { percentile = 90, at_most = '2s' }",
+        ),
+        (
+            "id = 'a'\nload = { rate = 9, for = '9s' }; expect.series = { name = 'latency', of = 'a', at_most = '2s' }",
+            "id = 'a'\nload = { rate = 9, for = '9s' }; expect.latency = '2s'",
+        ),
+    ] {
+        assert_eq!(actions(&plan_of(other)), actions(&plan_of(usual)), "{other}");
+    }
+}
+
+#[test]
+fn a_group_inherits_the_settings_that_it_lacks_from_the_network() {
+    let plan = load(&format!(
+        "{NETWORK}power = 7\nresources = {{ cpu = '50m', memory_limit = '256 MiB' }}\ngroups.full.resources.cpu = '1'"
+    ));
+    let nodes = plan.unwrap().network.nodes;
+    let of_group = |group: &str| {
+        let node = nodes.iter().find(|node| node.group == group).unwrap();
+        (
+            node.power,
+            node.resources.cpu.as_deref(),
+            node.resources.memory_limit.as_deref(),
+        )
+    };
+    assert_eq!(of_group("validator"), (7, Some("50m"), Some("256Mi")));
+    assert_eq!(of_group("full"), (0, Some("1"), Some("256Mi")));
+}
+
+#[test]
+fn advice_keeps_the_meaning() {
+    for (steps, advice) in [
+        (
+            "stop = 'validator-0'; heal = 'validator-0'",
+            "write `heal = \"step-1\"`",
+        ),
+        ("kill_pod = 'validator-0'", "did you mean `delete_pod`"),
+        ("wipe = 'validator-0'", "wipe = true"),
+        (
+            "expect.block_time = { average = true, at_most = '3s' }",
+            "statistic = \"mean\"",
+        ),
+        (
+            "tx = { value = 'a=b', nodes = ['validator-0', 'validator-1'] }",
+            "a step for each node",
+        ),
+        (
+            "load = { rate = 9, for = '9s' }; expect.throughput = { at_least = 5, for = '5s' }",
+            "remove the window",
+        ),
+    ] {
+        let problems = load_all_text("a.toml", &scenario(steps), &options()).unwrap_err();
+        let [only] = problems.problems() else {
+            panic!("{problems}")
+        };
+        assert!(only.help.as_ref().unwrap().contains(advice), "{problems}");
+    }
+}

@@ -1,19 +1,25 @@
-//! Validates the steps in order: their common keys, references between steps, and the actions that are not faults.
+//! Validates the steps in order: their common keys, and the references between them.
+//!
+//! Each action that is not a fault has a module below, which registers it with `register_step!`.
 
+mod api_outage;
 pub(crate) mod context;
 mod data;
 mod declared_failure;
 pub(crate) mod expect;
 pub(crate) mod fault;
 pub(crate) mod generated;
+pub(crate) mod heal;
+mod join;
 pub(crate) mod keys;
 pub(crate) mod kube_service;
 mod latency;
+pub(crate) mod load;
 mod membership;
 mod messages;
 mod mining;
 pub(crate) mod network_choice;
-mod objects;
+pub(crate) mod objects;
 mod propose;
 pub(crate) mod references;
 mod repeat;
@@ -21,44 +27,34 @@ mod run;
 mod scale;
 pub(crate) mod select;
 pub(crate) mod timeline;
-mod transactions;
+mod transfer;
 mod trigger;
-mod upgrade;
+pub(crate) mod tx;
+pub(crate) mod upgrade;
+mod wait;
 
-use trialnet_model::capability::{Need, need};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Fault, Ms, StartCondition, Step, Window};
+use trialnet_model::{Action, StartCondition, Step, Window};
 
 use self::context::{CheckedSteps, StepContext};
-use self::data::{validate_corrupt_files, validate_restore, validate_snapshot};
 use self::declared_failure::validate_fails_with;
-use self::expect::validate_expect;
 use self::fault::{require_schedulable, validate_fault};
 use self::keys::action_key;
 use self::latency::validate_latency;
-use self::membership::validate_membership;
+use self::load::{plan_steady_load, validate_steady_load};
 use self::network_choice::{find_owner, plan_remote_step};
-use self::objects::change_objects;
-use self::references::{RefKind, collect_ids, id_span, resolve_ref};
-use self::run::validate_run;
-use self::scale::{validate_scale, validate_start};
+use self::references::{RefKind, collect_ids, resolve_ref};
 use self::timeline::Timeline;
-use self::transactions::{plan_steady_load, validate_load, validate_steady_load, validate_tx};
-use self::upgrade::{validate_rollback, validate_upgrade};
 use super::chaos::validate_chaos;
 use super::differing::{closing_steps, history_steps, read_step};
 use super::needs::{require_of_network, require_of_nodes};
-use super::network::kubernetes::validate_api_outage;
 use super::network::step_prerequisites::{prepare_for_step, prepare_for_upgrades};
 use super::phase_results::{CheckedNetwork, CheckedSettings};
 use super::reporter::Reporter;
-use crate::diag::Span;
 use crate::fault_type::FaultType;
 use crate::quorum_analysis::read_allowed_codes;
 use crate::raw::{self, At, OptionalKey as _};
-
-/// Actions that can run in the background, besides faults that end within their step, such as `restart`.
-const BACKGROUND_ACTIONS: [&str; 7] = ["load", "wait", "upgrade", "apply", "patch", "run", "expect"];
+use crate::step_type::{OnFailure, PlannedAction, StepTraits, StepType};
 
 /// The steps phase: validates each step against the ones before it, the top-level `[load]`, and the latency of the
 /// network. Also returns the state of the nodes after the last step.
@@ -163,15 +159,12 @@ fn validate_step(
         .when
         .as_ref()
         .and_then(|when| validate_when(ctx, timeline, when, out));
-    let (action, change) = match ctx.action {
-        "apply" | "patch" => change_objects(ctx, timeline, step, out).unzip(),
-        _ => (validate_action(ctx, timeline, step, out), None),
-    };
+    let planned = validate_action(ctx, timeline, step, out);
     if ctx.background {
         // The step's own delay applies to its choice of nodes, but later steps do not wait for it.
         timeline.elapsed = elapsed_before;
     }
-    let action = action?;
+    let PlannedAction(action, change) = planned?;
     ctx.add_action(timeline, action.clone());
     if change.is_none() {
         require_action_needs(ctx, &action, out)?;
@@ -205,10 +198,12 @@ fn validate_step(
 /// Checks that `background` and `continue` apply to the step's action.
 fn check_modifiers(ctx: &StepContext<'_>, step: &At<raw::Step>, out: &mut Reporter<'_>) {
     let fault = FaultType::find(ctx.action);
-    let can_background = BACKGROUND_ACTIONS.contains(&ctx.action) || fault.is_some_and(|fault| fault.transient);
+    let Some(traits) = StepTraits::of(ctx.action) else {
+        return;
+    };
     if let Some(at) = step.background.key_span()
         && ctx.background
-        && !can_background
+        && !traits.can_run_in_background
     {
         let help = if fault.is_some() {
             "remove `background`; a fault already stays active during later steps, until its `for` expires or it \
@@ -222,7 +217,7 @@ fn check_modifiers(ctx: &StepContext<'_>, step: &At<raw::Step>, out: &mut Report
     }
     if let Some(at) = step.r#continue.key_span()
         && step.r#continue.value() == Some(true)
-        && !["expect", "run", "upgrade", "rollback"].contains(&ctx.action)
+        && traits.on_failure != OnFailure::CanContinue
     {
         let message = format!(
             "`continue` only applies to `expect`, `run`, `upgrade` and `rollback`, not to `{}`",
@@ -293,16 +288,6 @@ fn validate_when_upgraded(
     })
 }
 
-/// Returns the need that every step with this action keyword has, whatever its keys.
-fn need_of_keyword(keyword: &str) -> Option<Need> {
-    match keyword {
-        "start" | "scale" => Some(need::START),
-        "upgrade" | "rollback" => Some(need::REPLACE),
-        "corrupt_files" | "snapshot" | "restore" => Some(need::EDIT_DATA),
-        _ => None,
-    }
-}
-
 /// Rejects an action unless its nodes meet its needs.
 fn require_action_needs(ctx: &StepContext<'_>, action: &Action, out: &mut Reporter<'_>) -> Option<()> {
     let (needs, nodes) = action.needs();
@@ -315,117 +300,21 @@ fn validate_action(
     timeline: &mut Timeline,
     step: &raw::Step,
     out: &mut Reporter<'_>,
-) -> Option<Action> {
-    if FaultType::find(ctx.action).is_some() {
-        return validate_fault(ctx, timeline, step.fault.0.as_ref()?, out);
-    }
+) -> Option<PlannedAction> {
+    let Some(kind) = StepType::find(ctx.action) else {
+        return validate_fault(ctx, timeline, step.fault.0.as_ref()?, out).map(Into::into);
+    };
     // If no node can meet the need, errors about the step's own keys would mislead.
-    if let Some(need) = need_of_keyword(ctx.action) {
+    if let Some(need) = kind.traits.need {
         require_of_network(ctx.net, need, &format!("`{}`", ctx.action), &ctx.key, out)?;
     }
-    match ctx.action {
-        "start" => validate_start(ctx, timeline, step.start.as_ref()?.nodes.as_ref()?, out),
-        "scale" => validate_scale(ctx, timeline, step.scale.as_ref()?, out),
-        "upgrade" | "rollback" | "validators" => reconfigure_nodes(ctx, timeline, step, out),
-        "api_outage" => validate_api_outage(ctx, timeline, step.api_outage.as_ref()?, out),
-        "corrupt_files" => validate_corrupt_files(ctx, timeline, step.corrupt_files.as_ref()?, out),
-        "snapshot" => validate_snapshot(ctx, timeline, step.snapshot.as_ref()?, out),
-        "restore" => validate_restore(ctx, timeline, step.restore.as_ref()?, out),
-        "heal" => validate_heal(ctx, timeline, step.heal.as_ref()?, out),
-        "wait" => validate_wait(ctx, timeline, step.wait.as_ref()?, out),
-        "load" => validate_load(ctx, timeline, step.load.as_ref()?, out),
-        "tx" => validate_tx(ctx, timeline, step.tx.as_ref()?, out),
-        "propose" => self::propose::validate_propose(ctx, timeline, step.propose.as_ref()?, out),
-        "mine" => self::mining::validate_mine(ctx, timeline, step.mine.as_ref()?, out),
-        "run" => validate_run(ctx, timeline, step.run.as_ref()?, out),
-        "join" => validate_join(ctx, timeline, step.join.as_ref()?, out),
-        "expect" => validate_expect(ctx, timeline, step.expect.as_ref()?, out),
-        other => unreachable!("the action `{other}` has no validator"),
+    let planned = (kind.validate)(ctx, timeline, &step.action, out)?;
+    // A replaced pod cannot start on a cordoned cluster node.
+    if let Action::Upgrade(upgrade) = &planned.0 {
+        let moved: Vec<_> = upgrade.nodes().cloned().collect();
+        require_schedulable(ctx, timeline, &moved, out)?;
     }
-}
-
-/// Validates an `upgrade`, `rollback` or `validators` step. Rejects it if it would replace a pod on a cordoned
-/// cluster node.
-fn reconfigure_nodes(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    step: &raw::Step,
-    out: &mut Reporter<'_>,
-) -> Option<Action> {
-    let action = if let Some(upgrade) = &step.upgrade {
-        validate_upgrade(ctx, timeline, upgrade, out)
-    } else if let Some(rollback) = &step.rollback {
-        validate_rollback(ctx, timeline, rollback, out)
-    } else {
-        validate_membership(ctx, timeline, step.validators.as_ref()?, out)
-    }?;
-    let Action::Upgrade(upgrade) = &action else {
-        return Some(action);
-    };
-    let moved: Vec<_> = upgrade.nodes().cloned().collect();
-    require_schedulable(ctx, timeline, &moved, out).map(|()| action)
-}
-
-fn validate_wait(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    wait: &At<Ms>,
-    out: &mut Reporter<'_>,
-) -> Option<Action> {
-    let time = out.positive_duration(Some(wait))?;
-    ctx.advance_time(timeline, time);
-    Some(Action::Wait(time))
-}
-
-fn validate_heal(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    heal: &At<Vec<At<String>>>,
-    out: &mut Reporter<'_>,
-) -> Option<Action> {
-    if let [all] = heal.as_slice()
-        && all.value == "all"
-        && id_span(&ctx.steps.ids, all).is_none()
-    {
-        return heal_all(ctx, timeline, &all.at, out);
-    }
-    if heal.is_empty() {
-        let message = "`heal` requires at least one fault ID";
-        let help = format!("faults that may be active here: {}", timeline.list_active_faults());
-        return out.reject(code::EMPTY_SELECTION, &heal.at, message, "empty list", help);
-    }
-    let found: Vec<Option<usize>> = heal
-        .iter()
-        .map(|id| resolve_ref(ctx, id, RefKind::Healable, out))
-        .collect();
-    let action = Action::Heal {
-        faults: raw::values(Some(heal)),
-    };
-    if found.contains(&None) {
-        ctx.add_action(timeline, action);
-        return None;
-    }
-    Some(action)
-}
-
-pub(super) fn is_healable(fault: &Fault) -> bool {
-    FaultType::find(&fault.keyword).is_some_and(|kind| !kind.transient)
-}
-
-/// Returns the action that reverts every fault that may be active and can be healed. `span` is the span of "all".
-fn heal_all(ctx: &StepContext<'_>, timeline: &Timeline, span: &Span, out: &mut Reporter<'_>) -> Option<Action> {
-    let healable = timeline.unhealed_faults().filter(|fault| is_healable(fault));
-    let faults: Vec<String> = healable.map(|fault| fault.id.clone()).collect();
-    if faults.is_empty() && ctx.steps.rejected_actions.is_empty() {
-        out.report(
-            code::NO_EFFECT,
-            span,
-            "no fault is active here",
-            "nothing to heal",
-            "remove this step",
-        );
-    }
-    (!faults.is_empty()).then_some(Action::Heal { faults })
+    Some(planned)
 }
 
 /// Validates `during`, and returns the ID of the fault.
@@ -438,7 +327,7 @@ fn validate_during(
 ) -> Option<String> {
     resolve_ref(ctx, id, RefKind::Healable, out)?;
     let window = match action {
-        Action::Expect(expect) if expect.condition.is_restored_by_revert() => Some(expect.window),
+        Action::Expect(expect) if expect.condition.traits().is_restored_by_revert => Some(expect.window),
         Action::Run(run) => Some(run.window),
         Action::Resource(check) => Some(check.window),
         _ => None,
@@ -464,29 +353,4 @@ fn validate_during(
         );
     }
     Some(id.value.clone())
-}
-
-fn validate_join(
-    ctx: &StepContext<'_>,
-    timeline: &Timeline,
-    join: &At<raw::Join>,
-    out: &mut Reporter<'_>,
-) -> Option<Action> {
-    let within = match &join.within {
-        Some(within) => ctx.check_timeout(timeline, within, out),
-        None => Some(ctx.plan.timeouts.run),
-    };
-    let id = join.id.as_ref()?;
-    let index = resolve_ref(ctx, id, RefKind::Background, out)?;
-    let is_never = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.window == Window::Never);
-    if ctx.plan.step_at(index).is_some_and(is_never) {
-        let message = format!("cannot join `{id}`: it runs until the end of the run");
-        let help = "remove the `join`; the expectation is judged when the run ends";
-        let label = "refers to a `never` expectation";
-        return out.reject(code::BACKGROUND, &id.at, message, label, help);
-    }
-    Some(Action::Join {
-        id: id.value.clone(),
-        within: within?,
-    })
 }

@@ -172,7 +172,7 @@ fn a_mistake_is_reported_once_with_its_cause() {
         (defined_chain("ports.rpc = 80", grpc), "cannot read missing.proto"),
         (
             scenario("[[steps]]\nexpect.log = { contains = 'a', for = '5s' }"),
-            "a line has no duration",
+            "a line, which has no duration",
         ),
     ] {
         let errors = load(&text).unwrap_err();

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
-use trialnet_engine::backend::{BoxFuture, Deployer, LinkState, NodeOps, Observer, Teardown};
+use trialnet_backend::{BoxFuture, Deployer, LinkState, NodeOps, Observer, Teardown};
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec};
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::link::{LinkId, LinkShape};

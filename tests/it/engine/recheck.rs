@@ -1,7 +1,7 @@
 //! Tests of probing active faults. An effect that is removed externally is an infrastructure error, never a failure of
 //! the chain. A node's state depends only on the set of active faults, not on the order of injections and reverts.
 
-use trialnet_engine::backend::ProcessOp;
+use trialnet_backend::ProcessOp;
 
 use super::*;
 

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
-use trialnet_engine::backend::{Deployer, NodeOps, ProcessOp, Teardown};
+use trialnet_backend::{Deployer, NodeOps, ProcessOp, Teardown};
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::{Kubernetes, KubernetesOptions};

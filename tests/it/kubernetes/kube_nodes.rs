@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use trialnet_agent::process::process_table;
+use trialnet_host::process_table;
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::kube_nodes::{CORDONED, STOPPED_BY, reserve_kube_nodes};
 use trialnet_kubernetes::objects::{NODE, pod_name};

@@ -4,8 +4,8 @@ use std::time::SystemTime;
 
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::json;
-use trialnet_agent::binary::AGENT_PATH;
 use trialnet_agent::node_agent::token::Claims;
+use trialnet_host::binary::AGENT_PATH;
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::node_agents::{NAME, SYSTEM};
 use trialnet_model::verdict::Verdict;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use serde_json::{Value, json};
-use trialnet_agent::binary::AGENT_PATH;
+use trialnet_host::binary::AGENT_PATH;
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::image;
 use trialnet_kubernetes::node_agents::{NAME, SYSTEM};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use trialnet_agent::process::process_table::ProcessId;
 use trialnet_agent::runner::{Task, run_on_host};
+use trialnet_host::process_table::ProcessId;
 use trialnet_model::Ms;
 use trialnet_model::plan::command::{Exec, ExecOutput, Exit};
 

@@ -39,6 +39,14 @@ fn only_the_top_crates_know_the_built_in_chains() {
 }
 
 #[test]
+fn a_change_of_the_judge_compiles_no_backend() {
+    for backend in ["local", "kubernetes"] {
+        assert!(!all_dependencies(backend).contains("judge"), "{backend}");
+    }
+    assert!(!all_dependencies("control").contains("agent"));
+}
+
+#[test]
 fn the_agent_compiles_no_chain() {
     let dependencies = all_dependencies("agent");
     assert!(dependencies.contains("rpc"), "{dependencies:?}");

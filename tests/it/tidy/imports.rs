@@ -145,8 +145,9 @@ fn no_directory_imports_a_higher_one() {
                 directories.insert(own.clone());
             }
             let edges = graph.entry(own).or_default();
-            // The parser calls a fault's module through this registry, and validation calls what the parser has read.
-            if (directory.as_str(), module.as_str()) != ("scenario", "crate::fault_type") {
+            // The parser calls a step's module through these registries, and validation calls what the parser has read.
+            let is_registry = ["fault_type", "step_type", "expectation_type"].contains(&top_level(&module));
+            if directory != "scenario" || !is_registry {
                 edges.extend(used.iter().map(|other| top_level(other).to_owned()));
             }
         }

@@ -121,7 +121,7 @@ mod tests {
     use trialnet_testutil::reserve_port;
 
     use super::*;
-    use crate::{COMMAND_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
+    use trialnet_host::{COMMAND_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
 
     #[tokio::test]
     async fn a_connection_goes_to_the_proxy_of_the_node_that_opened_it() {

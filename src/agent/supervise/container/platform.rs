@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::UNIX_EPOCH;
 
+use trialnet_host::process_table::{self, Member, ProcessId};
+use trialnet_host::resources;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::files::confined::ConfinedDir;
@@ -18,10 +20,8 @@ use super::output::{Log, Output};
 use super::state::State;
 use super::stressors::Stressors;
 use crate::data::{files, large_files};
-use crate::host;
 use crate::process::assertions::SHARED_MEMORY;
 use crate::process::log_pipe::LogPipe;
-use crate::process::process_table::{self, Member, ProcessId};
 use crate::process::secrets::set_env;
 use crate::process::{launch, shim};
 use crate::runner::{Runner, Task};
@@ -169,7 +169,7 @@ impl Container {
 
     /// Returns the OOM kill that caused a child's `exit`, if there was one.
     fn oom_kill(&self, exit: Exit) -> Option<OomKill<'_>> {
-        (exit == Exit::KILLED && host::container_oom_kills() > self.oom_kills).then(|| OomKill {
+        (exit == Exit::KILLED && resources::container_oom_kills() > self.oom_kills).then(|| OomKill {
             component: &self.spec.component,
             limit: self.spec.memory_limit.as_deref(),
         })
@@ -181,7 +181,7 @@ impl Platform for Container {
     /// new process logs the reason and exits.
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
         self.write_files()?;
-        self.oom_kills = host::container_oom_kills();
+        self.oom_kills = resources::container_oom_kills();
         let spawn = || -> io::Result<u32> {
             let (mut writer, output) = Output::open(&self.log, marker)?;
             let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);

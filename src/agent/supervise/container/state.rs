@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::record::NodeEvent;
 
-use crate::data::files;
 use crate::supervise::node::Process;
 
 /// The maximum number of process start and exit events that are kept for clients that connect later.
@@ -46,7 +45,7 @@ impl State {
     }
 
     fn save(&self) -> io::Result<()> {
-        files::write_atomically(&self.path, &serde_json::to_vec(self)?, 0o644)
+        trialnet_host::files::write_atomically(&self.path, &serde_json::to_vec(self)?, 0o644)
     }
 
     /// Saves the process state to the file, together with the events added by [`Self::push`].

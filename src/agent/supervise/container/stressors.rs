@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use nix::sys::signal::Signal;
+use trialnet_host::process_table;
+use trialnet_host::process_table::ProcessId;
 use trialnet_model::Stress;
 
-use crate::process::process_table::ProcessId;
-use crate::process::{process_table, stress};
+use crate::process::stress;
 
 /// The stressor processes in a container.
 #[derive(Debug, Default)]

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use trialnet_host::resources::disk_watch::{DiskWatch, NoSpaceSearch};
 use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::secrets::MaskedWriter;
 use trialnet_model::record::crash::ExitLog;
 
 use crate::data::files::log_path;
-use crate::host::disk_watch::{DiskWatch, NoSpaceSearch};
 use crate::process::log_pipe::LogPipe;
 use crate::supervise::protocol::{ComponentDef, Event, NodeDef};
 use crate::wire::Outbox;

@@ -1,8 +1,8 @@
 //! The checks that chain binaries or their images are available.
 
 use itertools::Itertools;
-use trialnet_agent::binary::find_program;
 use trialnet_chains::{Registry, chain_by_name};
+use trialnet_host::binary::find_program;
 use trialnet_kubernetes::image::{Platform, is_foreign, is_script};
 use trialnet_model::definition::spec::Program;
 use trialnet_model::{BackendKind, Plan, Provider};

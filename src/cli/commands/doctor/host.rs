@@ -1,7 +1,7 @@
 //! The `trialnet doctor` checks of the host that runs trialnet.
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t};
-use trialnet_agent::registry::{self, GcReport};
+use trialnet_host::registry::{self, GcReport};
 use trialnet_model::BackendKind;
 
 use super::CheckResult;

@@ -14,7 +14,7 @@ impl Host {
     pub(super) fn read() -> Self {
         Self {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
-            memory_mb: trialnet_agent::host::total_memory_mb(),
+            memory_mb: trialnet_host::resources::total_memory_mb(),
         }
     }
 }

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-use trialnet_agent::binary::find_program;
-use trialnet_agent::binary::running::checksum;
+use trialnet_host::binary::find_program;
+use trialnet_host::binary::running::checksum;
 use trialnet_model::definition::spec::Program;
 use trialnet_model::sync::lock;
 use trialnet_model::{Capability, Plan};

@@ -1,8 +1,8 @@
 //! Finds the session that an earlier `trialnet up` of the same scenario has started.
 
-use trialnet_agent::registry;
 use trialnet_control::api::{Stage, Status};
 use trialnet_control::{RunHandle, is_in_current_project};
+use trialnet_host::registry;
 use trialnet_kubernetes::provider;
 use trialnet_model::plan::secrets;
 use trialnet_report::stored_run::StoredRun;

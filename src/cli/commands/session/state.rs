@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use trialnet_agent::registry::{self, RunLiveness};
+use trialnet_host::registry::{self, RunLiveness};
 use trialnet_model::Plan;
 use trialnet_model::codes::scenario as code;
 use trialnet_report::exit;

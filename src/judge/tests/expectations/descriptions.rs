@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_step_states_its_condition_and_the_values_of_its_nodes() {
     let validators = Condition::Validators {
-        count: Some(4),
+        count: Some(Bounds::exactly(4)),
         powers: [("validator-1".to_owned(), 10)].into(),
     };
     for (condition, nodes, title, observed) in [
@@ -27,12 +27,7 @@ fn a_step_states_its_condition_and_the_values_of_its_nodes() {
             "lag at most 2",
             "validator-1: no value yet",
         ),
-        (
-            Condition::Version { is: "2".to_owned() },
-            Some(&[1]),
-            "version 2",
-            "validator-1: 1",
-        ),
+        (sample::version_is("2"), Some(&[1]), "version 2", "validator-1: 1"),
         (
             validators,
             Some(&[1]),

@@ -1,7 +1,7 @@
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
-use trialnet_agent::registry::GcReport;
+use trialnet_host::registry::GcReport;
 use trialnet_model::Ms;
 
 use super::*;

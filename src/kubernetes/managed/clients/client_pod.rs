@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use trialnet_agent::net::client::{self, Dialed};
 use trialnet_agent::net::tunnel::{Stream, Tunnel};
-use trialnet_engine::backend::BoxFuture;
+use trialnet_backend::BoxFuture;
 use trialnet_model::error::with_causes;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::{Ms, PORT_FORWARD_TIMEOUT};

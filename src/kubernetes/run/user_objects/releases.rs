@@ -15,6 +15,7 @@ use trialnet_model::kubernetes::objects::Release;
 use trialnet_model::kubernetes::yaml;
 use trialnet_model::sync::lock;
 
+use super::chart_checksum::checksum_chart;
 use super::cluster_scoped::{Names, Owner, explain_refusal};
 use super::helm::Helm;
 use super::post_renderer::split_documents;
@@ -26,6 +27,8 @@ use crate::run::Environment;
 pub(super) struct Releases {
     /// The owner of a release's cluster-scoped objects, by the name of each release in which a check has found any.
     owners: Mutex<BTreeMap<String, Owner>>,
+    /// The checksum of each local chart when it was pinned, by its path.
+    checksums: Mutex<BTreeMap<String, String>>,
 }
 
 /// An object that a chart has rendered.
@@ -36,8 +39,26 @@ struct Rendered {
 }
 
 impl Releases {
+    /// Notes the content of the release's chart, which later steps must find unchanged.
+    pub(super) fn pin_chart(&self, release: &Release) -> Result<(), InfraError> {
+        if let Some(checksum) = checksum_chart(&release.chart.reference)? {
+            lock(&self.checksums).insert(release.chart.reference.clone(), checksum);
+        }
+        Ok(())
+    }
+
     /// Installs or upgrades a release that has passed [`Self::check`].
+    ///
+    /// # Errors
+    /// `infra/helm`, also if the chart has been edited since it was pinned.
     pub(super) async fn upgrade(&self, env: &Environment, release: &Release) -> Result<(), InfraError> {
+        let chart = &release.chart.reference;
+        let pinned = lock(&self.checksums).get(chart).cloned();
+        if pinned.is_some() && checksum_chart(chart)? != pinned {
+            let message = format!("the chart {chart} has been edited during the run");
+            let help = "run the scenario again; to test a change of the chart, name the new one in a `patch` step";
+            return Err(InfraError::new(InfraCode::Helm, message).with_help(help));
+        }
         let owner = lock(&self.owners).get(&release.name).cloned();
         let owner = owner.as_ref();
         Helm { env, release, owner }.upgrade().await

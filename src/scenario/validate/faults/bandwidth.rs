@@ -12,7 +12,7 @@ use crate::validate::steps::fault::impair_links;
 tables! {
     /// Limits the bandwidth of all links of some nodes, or of the links between two sets of nodes. Excess traffic is
     /// queued, and packets are dropped when the queue is full.
-    Bandwidth "`bandwidth`" {
+    Bandwidth "`bandwidth`" = "rate" {
         /// Rate limit per link and direction, from "100kbit" to "100mbit". Other spellings are "1.5 Mbit/s" and
         /// "10Mbps" for bits, and "2MB/s" for bytes.
         rate: Rate = required,

@@ -11,7 +11,7 @@ tables! {
     /// Sets the wall clock of nodes ahead or back, or makes it drift. The revert steps the clock to the true time or,
     /// if the chain's time may have followed it far ahead, sets all other clocks ahead too.
     /// Requires Linux on x86-64.
-    Skew "`clock_skew`" {
+    Skew "`clock_skew`" = "offset" {
         /// How far the clock is ahead, such as "1m", or behind, such as "-1m". At least 200ms.
         offset: String,
         /// How much faster the clock runs, in percent: from 1 to 50, or from -1 to -50 for a slow clock.

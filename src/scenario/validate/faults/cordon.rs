@@ -5,7 +5,7 @@ use super::prelude::*;
 tables! {
     /// Marks the cluster nodes that host the targets as unschedulable, as before maintenance. Running pods stay. Each
     /// target gets a dedicated cluster node. Kubernetes only.
-    Cordon "`cordon`" {}
+    Cordon "`cordon`" = "nodes" {}
 }
 
 inventory::submit!(FaultType {

@@ -6,7 +6,7 @@ use crate::validate::steps::fault::select_between;
 
 tables! {
     /// Cuts the links between two sets of nodes, in both directions. All other links stay up.
-    CutLink "`cut_link`" {
+    CutLink "`cut_link`" = "between" {
         /// Two lists of nodes. Only the links between the two lists are cut. A node can be in only one list.
         /// Alternatively, one service, and networks that it `connects`.
         between: Vec<At<Selectors>> = required,

@@ -13,7 +13,7 @@ use crate::validate::steps::fault::{impair_links, select_link_ends};
 tables! {
     /// Adds latency to all links of some nodes, to the links between two sets of nodes, or to the links between
     /// regions.
-    Delay "`delay`" {
+    Delay "`delay`" = "latency" {
         /// Latency added in each direction, from 1ms to 60s. With `regions`, a table such as { eu-us = "40ms",
         /// eu-ap = "120ms", us-ap = "90ms" }.
         latency: LinkLatency = required,

@@ -7,7 +7,7 @@ use super::prelude::*;
 tables! {
     /// Fills the first volume of each target, which must be size-limited. Writes may fail and nodes may exit. Nodes
     /// that exited are restarted when the fault is reverted. Kubernetes only.
-    DiskFill "`disk_fill`" {
+    DiskFill "`disk_fill`" = "percent" {
         /// Minimum volume usage in percent, from 1 to 100.
         percent: u64 = required,
     }

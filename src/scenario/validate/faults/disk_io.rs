@@ -6,7 +6,7 @@ use super::prelude::*;
 
 tables! {
     /// Delays the operations of running nodes on the files in their home directory.
-    DiskDelay "`disk_delay`" {
+    DiskDelay "`disk_delay`" = "latency" {
         /// The time that each operation waits, from 1ms to 2s.
         latency: Ms = required,
         /// The operations to delay. Default: all.
@@ -15,7 +15,7 @@ tables! {
 
     /// Makes the operations of running nodes on the files in their home directory fail. A node that exits is started
     /// again by the revert.
-    DiskErrors "`disk_errors`" {
+    DiskErrors "`disk_errors`" = "percent" {
         /// Percentage of operations that fail, from 1 to 100. Default: 100.
         percent: u64,
         /// The error that a failed operation returns. Default: "EIO".

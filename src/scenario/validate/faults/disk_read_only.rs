@@ -4,7 +4,7 @@ use super::prelude::*;
 
 tables! {
     /// Restarts nodes on a read-only volume. Kubernetes only.
-    DiskReadOnly "`disk_read_only`" {}
+    DiskReadOnly "`disk_read_only`" = "nodes" {}
 }
 
 inventory::submit!(FaultType {

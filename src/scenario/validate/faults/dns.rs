@@ -6,7 +6,7 @@ use super::prelude::*;
 
 tables! {
     /// Makes the DNS lookups of nodes fail, or gives them a wrong answer. Kubernetes only.
-    Dns "`dns`" {
+    Dns "`dns`" = "answer" {
         /// What a lookup gets: "servfail", "timeout", or an IPv4 address.
         answer: String = required,
         /// The affected names, in which `*` matches any text. A name also matches with a domain appended. Default: all.

@@ -7,7 +7,7 @@ tables! {
     /// PodDisruptionBudget. Each target gets a dedicated cluster node. The replacement pod stays pending until that
     /// cluster node is uncordoned, unless another cluster node is free and the pod's volumes can move there. Kubernetes
     /// only.
-    Drain "`drain`" {}
+    Drain "`drain`" = "nodes" {}
 }
 
 inventory::submit!(FaultType {

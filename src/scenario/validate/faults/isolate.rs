@@ -8,7 +8,7 @@ use super::service_links::{cut_off, find_client};
 
 tables! {
     /// Cuts all links of the target nodes, or cuts one service off from the networks that it `connects`.
-    Isolate "`isolate`" {
+    Isolate "`isolate`" = "nodes" {
         /// The name of a port, such as "rpc". Only this port is then cut, for its clients; peers notice nothing.
         port: String,
     }

@@ -4,11 +4,12 @@ use trialnet_model::Capability;
 
 use super::prelude::*;
 use crate::diag::Span;
+use crate::fault_type::Shorthand;
 use crate::validate::network::kubernetes::check_object_name;
 
 tables! {
     /// Kills nodes and keeps them down, or deletes their pods, which Kubernetes then recreates.
-    Kill "`kill`" {
+    Kill "`kill`" = "nodes" {
         /// Set to "kubelet" to let the kubelet restart the killed containers. The local backend has no kubelet, so
         /// there the nodes stay down. Cannot be combined with `for`.
         restart: Restarter,
@@ -36,6 +37,20 @@ inventory::submit!(FaultType {
     examples: &[
         r#"nodes = "validator-0", for = "5s""#,
         r#"nodes = "validator-0", method = "delete""#
+    ],
+    shorthands: &[
+        Shorthand {
+            keyword: "delete_pod",
+            doc: "Deletes the pods of nodes, which Kubernetes then recreates. Short for `kill` with `method = \"delete\"`.",
+            sets: ("method", "delete"),
+            example: r#"nodes = "validator-0""#,
+        },
+        Shorthand {
+            keyword: "evict",
+            doc: "Evicts the pods of nodes, subject to the PodDisruptionBudget. Short for `kill` with `method = \"evict\"`.",
+            sets: ("method", "evict"),
+            example: r#"nodes = "validator-0""#,
+        },
     ],
     ..FaultType::new::<Kill>()
 });

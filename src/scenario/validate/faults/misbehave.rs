@@ -7,7 +7,7 @@ use crate::diag::did_you_mean;
 
 tables! {
     /// Makes nodes of the built-in `devnode` chain behave incorrectly, in the way that the `behavior` key selects.
-    Misbehave "`misbehave`" {
+    Misbehave "`misbehave`" = "behavior" {
         /// The misbehavior's keyword, such as "silent". Some keywords take `=VALUE` or `:PEER+PEER`. Append `@HEIGHT`
         /// to start at a height. `trialnet explain` lists the keywords.
         behavior: String = required,

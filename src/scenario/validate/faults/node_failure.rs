@@ -5,7 +5,7 @@ use super::prelude::*;
 tables! {
     /// Fails the cluster nodes that host the targets, by stopping or pausing their kind containers. Each target gets a
     /// dedicated cluster node.
-    NodeFailure "`node_failure`" {
+    NodeFailure "`node_failure`" = "method" {
         /// "stop" powers the cluster node off, which terminates its processes. "pause" freezes it.
         method: Outage = required,
     }

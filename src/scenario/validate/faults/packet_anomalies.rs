@@ -5,19 +5,19 @@ use crate::validate::steps::fault::impair_links;
 
 tables! {
     /// Duplicates packets on all links of some nodes, or on the links between two sets of nodes. Kubernetes only.
-    PacketDuplicate "`packet_duplicate`" {
+    PacketDuplicate "`packet_duplicate`" = "percent" {
         /// Percentage of packets that arrive twice, from 1 to 50, in each direction.
         percent: f64 = required,
     }
 
     /// Flips a bit in packets on all links of some nodes, or on the links between two sets of nodes. Kubernetes only.
-    PacketCorrupt "`packet_corrupt`" {
+    PacketCorrupt "`packet_corrupt`" = "percent" {
         /// Percentage of packets that arrive with a wrong checksum, from 1 to 50, in each direction.
         percent: f64 = required,
     }
 
     /// Reorders packets on all links of some nodes, or on the links between two sets of nodes. Kubernetes only.
-    PacketReorder "`packet_reorder`" {
+    PacketReorder "`packet_reorder`" = "percent" {
         /// Percentage of packets that are held back for 10 ms, from 1 to 50, in each direction.
         percent: f64 = required,
     }

@@ -6,7 +6,7 @@ use crate::validate::steps::fault::impair_links;
 tables! {
     /// Drops packets on all links of some nodes, or on the links between two sets of nodes. Requires a backend with
     /// packet-level faults.
-    PacketLoss "`packet_loss`" {
+    PacketLoss "`packet_loss`" = "percent" {
         /// Percentage of packets to drop, from 1 to 90. Applied independently to each packet, in each direction.
         percent: f64 = required,
     }

@@ -7,7 +7,7 @@ use crate::validate::steps::fault::select_link_ends;
 
 tables! {
     /// Partitions the network by cutting the links between sides.
-    Partition "`partition`" {
+    Partition "`partition`" = "sides" {
         /// The sides, each a list of nodes. A node can be on only one side. A twin that is not listed is on the
         /// side of its validator.
         sides: Vec<At<Selectors>> = required,

@@ -4,7 +4,7 @@ use super::prelude::*;
 
 tables! {
     /// Pauses nodes (SIGSTOP).
-    Pause "`pause`" {}
+    Pause "`pause`" = "nodes" {}
 }
 
 inventory::submit!(FaultType {

@@ -6,7 +6,7 @@ use crate::raw::OptionalKey as _;
 tables! {
     /// Kills nodes, and discards what they wrote to their home directory without syncing it. They stay down until the
     /// fault ends or a `start` step names them.
-    PowerLoss "`power_loss`" {
+    PowerLoss "`power_loss`" = "nodes" {
         /// Whether each file keeps a random first part of its unsynced data, up to a multiple of 512 bytes. Default:
         /// false.
         torn: bool,

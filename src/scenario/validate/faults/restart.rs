@@ -4,7 +4,7 @@ use super::prelude::*;
 
 tables! {
     /// Stops nodes gracefully and starts them again immediately.
-    Restart "`restart`" {}
+    Restart "`restart`" = "nodes" {}
 }
 
 inventory::submit!(FaultType {

@@ -4,7 +4,7 @@ use super::prelude::*;
 
 tables! {
     /// Stops nodes gracefully and keeps them down.
-    Stop "`stop`" {}
+    Stop "`stop`" = "nodes" {}
 }
 
 inventory::submit!(FaultType {

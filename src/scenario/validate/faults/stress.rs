@@ -9,7 +9,7 @@ use crate::validate::network::kubernetes::check_quantity;
 tables! {
     /// Consumes CPU or memory in each container of the target nodes, subject to the container's limits. Set `cpu`,
     /// `memory`, or both. Requires a backend with resource limits.
-    Stress "`stress`" {
+    Stress "`stress`" = "cpu" {
         /// Number of busy threads, from 1 to 64.
         cpu: u64,
         /// Memory to allocate, as a Kubernetes quantity such as "128Mi". Must be less than the nodes'

@@ -10,7 +10,7 @@ use crate::validate::network::twins::{check_twin_targets, require_unsafe_double_
 tables! {
     /// Starts a second instance of each target validator, named `VALIDATOR-twin`, with the same consensus key and its
     /// own peer identity. The revert kills the twin.
-    Twin "`twin`" {
+    Twin "`twin`" = "nodes" {
         /// Must be `true`, to confirm that the validators may double-sign.
         unsafe_double_sign: bool = required,
         /// The data that the twin starts with. Default: "data" if the chain's definition has `data_files`, and

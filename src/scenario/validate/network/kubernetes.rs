@@ -10,8 +10,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::kubernetes::labels;
 use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{
-    Action, Attach, AttachGroup, Isolation, Kubernetes, LinkFaults, MAX_API_OUTAGE, Ms, NodeName, ObserveFrom,
-    PullSecret, Resources,
+    Attach, AttachGroup, Isolation, Kubernetes, LinkFaults, NodeName, ObserveFrom, PullSecret, Resources,
 };
 
 use crate::diag::Span;
@@ -20,8 +19,6 @@ use crate::validate::chain::query::{describe_query_needing_host, find_port};
 use crate::validate::needs::most_restricted_kind;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
-use crate::validate::steps::context::StepContext;
-use crate::validate::steps::timeline::Timeline;
 
 /// The largest network that is observed from the host by default.
 const MAX_OBSERVED_FROM_HOST: usize = 20;
@@ -145,7 +142,12 @@ fn validate_link_faults(
 }
 
 /// Rejects a `feature` that adds pods which connect to the nodes, unless the network can have them.
-fn require_helper_pods(net: &CheckedNetwork, feature: &str, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
+pub(crate) fn require_helper_pods(
+    net: &CheckedNetwork,
+    feature: &str,
+    span: &Span,
+    out: &mut Reporter<'_>,
+) -> Option<()> {
     out.require_of_kind(net.plan.default_node_kind(), HELPER_POD_NEEDS, feature, span)
 }
 
@@ -176,46 +178,6 @@ fn prefers_cluster_observer(net: &CheckedNetwork, chains: &ChainSet) -> bool {
         && plan.default_node_kind().check(HELPER_POD_NEEDS).is_ok()
         && plan.kubernetes.contexts.is_empty()
         && describe_query_needing_host(net).is_none()
-}
-
-pub(crate) fn validate_api_outage(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    time: &At<Ms>,
-    out: &mut Reporter<'_>,
-) -> Option<Action> {
-    require_helper_pods(ctx.net, "`api_outage`", &ctx.key, out)?;
-    let duration = out.duration_in_range(Some(time), Ms::secs(2), MAX_API_OUTAGE)?;
-    let unjoined = ctx.unjoined_steps().next().map(|step| step.index + 1);
-    let active = timeline.active_faults().next();
-    let (message, help) = if ctx.plan.kubernetes.observe != ObserveFrom::Cluster {
-        let message = "`api_outage` requires an in-cluster observer: the host reaches the nodes through the API server";
-        (message.to_owned(), "add `from = \"cluster\"` under [observe]")
-    } else if ctx
-        .plan
-        .network
-        .stored_definition()
-        .is_some_and(|chain| chain.needs_block_requests())
-    {
-        let message = "this chain makes blocks only for trialnet's requests, which need the API server";
-        (message.to_owned(), "remove this step")
-    } else if ctx.plan.network.latency.is_some() {
-        let message = "trialnet needs the API server to keep the `latency` of the network applied";
-        (
-            message.to_owned(),
-            "use a `delay` step instead, and heal it before this step",
-        )
-    } else if let Some(id) = active.map(|tracked| &tracked.fault.id) {
-        let message = format!("fault `{id}` may be active, and trialnet needs the API server to keep it injected");
-        (message, "heal the fault before this step")
-    } else if let Some(number) = unjoined {
-        let message = format!("background step {number} may still be running during the API outage");
-        (message, "add a `join` step for it before this step")
-    } else {
-        ctx.advance_time(timeline, duration);
-        return Some(Action::ApiOutage(duration));
-    };
-    out.reject(code::API_OUTAGE, &ctx.key, message, "needs the API server", help)
 }
 
 /// Validates pull secrets. They are copied into one namespace, so their names must be unique.
@@ -269,7 +231,10 @@ pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &m
             Quantity::mebibytes(4),
         ),
     ] {
-        let mut parse = |text: &Option<At<String>>, name: String| check_quantity(text.as_ref()?, &name, least, out);
+        let mut parse = |text: &Option<At<String>>, name: String| {
+            let text = text.as_ref()?;
+            check_quantity(&text.with(to_kubernetes_unit(text)), &name, least, out)
+        };
         let requested = parse(request, format!("`{name}`"));
         if let (Some(requested), Some(max), Some(at)) = (requested, parse(limit, format!("`{name}_limit`")), request)
             && requested > max
@@ -281,10 +246,10 @@ pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &m
     }
 
     Resources {
-        cpu: resources.cpu.value(),
-        memory: resources.memory.value(),
-        cpu_limit: resources.cpu_limit.value(),
-        memory_limit: resources.memory_limit.value(),
+        cpu: resources.cpu.as_deref().map(|text| to_kubernetes_unit(text)),
+        memory: resources.memory.as_deref().map(|text| to_kubernetes_unit(text)),
+        cpu_limit: resources.cpu_limit.as_deref().map(|text| to_kubernetes_unit(text)),
+        memory_limit: resources.memory_limit.as_deref().map(|text| to_kubernetes_unit(text)),
     }
 }
 
@@ -409,6 +374,14 @@ pub(crate) fn check_object_name(name: &At<String>, longest: usize, out: &mut Rep
         let message = format!("invalid Kubernetes object name \"{name}\"");
         let help = "use lower-case letters, digits and dashes, starting and ending with a letter or digit";
         out.report(code::KUBERNETES, &name.at, message, "invalid name", help);
+    }
+}
+
+/// Writes a number of bytes such as "256 MiB", as a bound has it, in the notation of Kubernetes: "256Mi".
+fn to_kubernetes_unit(text: &str) -> String {
+    match text.strip_suffix('B') {
+        Some(without_unit) => without_unit.replace(' ', ""),
+        None => text.to_owned(),
     }
 }
 

@@ -12,9 +12,9 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_chain::ChainInfo;
 use trialnet_model::capability::{Need, need};
 use trialnet_model::plan::sent::Preparation;
-use trialnet_model::series::BuiltinSeries;
 use trialnet_model::{Action, Capability, Node};
 use trialnet_rpc::EVM;
 use trialnet_rpc::prometheus::METRICS;
@@ -25,8 +25,12 @@ use crate::raw::{self, At, OptionalKey as _};
 use crate::validate::needs::require_of_nodes;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
+use crate::validate::steps::expect::ExpectTable;
 use crate::validate::steps::network_choice::is_own_step;
+use crate::validate::steps::objects::{ApplyTable, PatchTable};
 use crate::validate::steps::select::{Selectable, select_in_network};
+use crate::validate::steps::tx::TxTable;
+use crate::validate::steps::upgrade::UpgradeTable;
 
 /// The maximum of `prepare.senders`.
 const MAX_SENDERS: u64 = 10_000;
@@ -37,7 +41,7 @@ pub(super) fn prepare_config_keys(net: &mut CheckedNetwork, raw: &raw::Scenario)
     let steps = raw.steps.iter().flat_map(|steps| steps.iter());
     net.plan.network.upgrade_config_keys = steps
         .filter(|step| is_own_step(net, step))
-        .filter_map(|step| step.upgrade.as_ref()?.config.as_ref())
+        .filter_map(|step| step.action.get::<UpgradeTable>("upgrade")?.config.as_ref())
         .flat_map(|config| &config.value.0)
         .map(|(key, _)| key.value.clone())
         .collect();
@@ -80,10 +84,8 @@ pub(super) fn prepare_for_sent_steps(net: &mut CheckedNetwork, keys: &raw::Prepa
         senders: senders.and_then(|count| count.try_into().ok()).unwrap_or(0),
     };
     add_twins(net, &twins);
-    if keys.metrics.value() == Some(true)
-        && let Some(key) = net.chain.and_then(|chain| chain.info().metrics_key)
-    {
-        net.plan.network.config.entry(key.to_owned()).or_insert(true.into());
+    if keys.metrics.value() == Some(true) {
+        enable_metrics(net, None);
     }
 }
 
@@ -137,44 +139,50 @@ pub(crate) fn prepare_for_step(net: &mut CheckedNetwork, step: &raw::Step) {
     if !is_own_step(net, step) {
         return;
     }
-    if let Some(upgrade) = &step.upgrade
-        && let Some(version) = &upgrade.to
+    let action = &step.action;
+    if let Some(version) = action
+        .get::<UpgradeTable>("upgrade")
+        .and_then(|upgrade| upgrade.to.as_ref())
     {
         add_version(net, version);
     }
-    let request = step.expect.as_ref().and_then(|expect| expect.rpc.as_ref());
-    let port = request.and_then(|rpc| rpc.query.request.transport.port.as_ref());
-    let reads_evm = port.is_some_and(|port| port.value == EVM);
-    if (reads_evm || step.tx.as_ref().is_some_and(|tx| tx.code.is_some()))
-        && let Some(key) = net.chain.and_then(|chain| chain.info().evm_key)
+    let applied = action.get::<ApplyTable>("apply").map(|apply| &apply.effect);
+    if let Some(effect) = applied.or(action.get::<PatchTable>("patch").map(|patch| &patch.effect))
+        && let Some(rollout) = &effect.rollout
+        && let Some(version) = &rollout.version
     {
-        net.plan.network.config.entry(key.to_owned()).or_insert(true.into());
+        add_version(net, version);
     }
-    let applied = step.apply.iter().map(|apply| &apply.effect);
-    let patched = step.patch.iter().map(|patch| &patch.effect);
-    for effect in applied.chain(patched) {
-        if let Some(rollout) = &effect.rollout
-            && let Some(version) = &rollout.version
-        {
-            add_version(net, version);
-        }
+    if action.get::<TxTable>("tx").is_some_and(|tx| tx.code.is_some()) {
+        enable(net, |info| info.evm_key);
     }
-    let expected_metric = step.expect.as_deref().and_then(|expect| {
-        let series = expect.series.as_deref();
-        let series = series.filter(|series| {
-            series
-                .name
-                .as_ref()
-                .is_some_and(|name| BuiltinSeries::named(name).is_none())
-        });
-        series
-            .map(|series| &series.metric)
-            .or(expect.metric.as_ref().map(|metric| &metric.metric))
-    });
-    let reads_metrics = expected_metric
-        .is_some_and(|metric| metric.port.as_ref().is_none_or(|port| port.value == METRICS))
-        || step.when.as_ref().is_some_and(|when| when.metric.is_some());
-    if reads_metrics && let Some(key) = net.chain.and_then(|chain| chain.info().metrics_key) {
+    if let Some(expect) = action.get::<ExpectTable>("expect")
+        && let Some(parsed) = &expect.expectation.0
+    {
+        parsed.table.prepare(net);
+    }
+    if step.when.as_ref().is_some_and(|when| when.metric.is_some()) {
+        enable_metrics(net, None);
+    }
+}
+
+/// Turns on the chain's metrics, unless a step reads them from another `port`.
+pub(crate) fn enable_metrics(net: &mut CheckedNetwork, port: Option<&At<String>>) {
+    if port.is_none_or(|port| port.value == METRICS) {
+        enable(net, |info| info.metrics_key);
+    }
+}
+
+/// Turns on the server behind the `port` to which a step sends a request, if the chain has it off by default.
+pub(crate) fn enable_port(net: &mut CheckedNetwork, port: Option<&At<String>>) {
+    if port.is_some_and(|port| port.value == EVM) {
+        enable(net, |info| info.evm_key);
+    }
+}
+
+/// Sets the chain's configuration key that `key_of` returns to true, unless the scenario sets it.
+fn enable(net: &mut CheckedNetwork, key_of: fn(&ChainInfo) -> Option<&str>) {
+    if let Some(key) = net.chain.and_then(|chain| key_of(chain.info())) {
         net.plan.network.config.entry(key.to_owned()).or_insert(true.into());
     }
 }

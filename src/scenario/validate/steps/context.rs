@@ -256,7 +256,7 @@ impl StepContext<'_> {
     }
 
     /// Applies the step's `action` to the fault timeline. For a rejected step, that is the valid part of its action.
-    pub(super) fn add_action(&self, timeline: &mut Timeline, action: Action) {
+    pub(crate) fn add_action(&self, timeline: &mut Timeline, action: Action) {
         let step = Step {
             background: self.background,
             continue_on_failure: self.may_fail,

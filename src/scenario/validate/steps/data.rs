@@ -1,5 +1,6 @@
 //! Validates `snapshot`, `restore` and `corrupt_files`, which act on the data of nodes that are down.
 
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Corrupt, NodeName, Snapshot};
 
@@ -8,17 +9,144 @@ use super::references::{RefKind, resolve_or_latest};
 use super::select::{Selectable, select_started};
 use super::timeline::Timeline;
 use crate::diag::Span;
-use crate::raw::{self, At};
+use crate::raw::{At, Selectors, tables};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
+
+tables! {
+    /// Flips bits in files of nodes that are down. This cannot be reverted. The nodes may lose data, so a decrease of
+    /// their height is not reported as a violation.
+    CorruptFilesTable "`corrupt_files`" = "file" {
+        /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
+        nodes: Selectors = required,
+        /// File pattern, relative to the node's home directory (its first volume). `*` matches any part of a name:
+        /// "data/cs.wal/*".
+        file: String = required,
+        /// Number of bytes to corrupt in each file, from 1 to 4096, chosen using the seed. Default: 16.
+        bytes: u64,
+    }
+
+    /// Takes a snapshot of the data of nodes that are down, for a later `restore`.
+    SnapshotTable "`snapshot`" = "nodes" {
+        /// Target nodes. An earlier `kill` or `stop` must be keeping all of them down.
+        nodes: Selectors = required,
+    }
+
+    /// Restores nodes' data from a `snapshot`; the nodes must then catch up. A validator's signing state is kept if the
+    /// chain stores it in a separate file (CometBFT, Cosmos SDK).
+    RestoreTable "`restore`" = "of" {
+        /// ID of the `snapshot` step. An earlier `kill` or `stop` must be keeping its nodes down. Default: the latest
+        /// snapshot.
+        of: String,
+        /// Also restores the signing state, so that a validator may double-sign. Required to restore a validator on a
+        /// chain that does not keep its signing state in separate files.
+        unsafe_double_sign: bool,
+    }
+}
+
+register_step! {
+    /// Corrupts files of nodes that are down.
+    "corrupt_files": CorruptFilesTable => validate_corrupt_files,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: Some(need::EDIT_DATA),
+    },
+    &[
+        ("", r#"
+[[steps]]
+id = "down"
+stop = { nodes = "validator-0" }
+
+[[steps]]
+corrupt_files = { nodes = "validator-0", file = "data/*" }
+
+[[steps]]
+heal = "down"
+"#),
+    ],
+}
+
+register_step! {
+    /// Takes a snapshot of the data of nodes that are down.
+    "snapshot": SnapshotTable => validate_snapshot,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: Some(need::EDIT_DATA),
+    },
+    &[
+        ("", r#"
+[[steps]]
+id = "down"
+stop = { nodes = "validator-0" }
+
+[[steps]]
+id = "backup"
+snapshot = { nodes = "validator-0" }
+
+[[steps]]
+heal = "down"
+
+[[steps]]
+wait = "5s"
+
+[[steps]]
+stop = { nodes = "validator-0" }
+
+[[steps]]
+restore = { of = "backup", unsafe_double_sign = true }
+"#),
+    ],
+}
+
+register_step! {
+    /// Restores the data of nodes that are down from a `snapshot`.
+    "restore": RestoreTable => validate_restore,
+    StepTraits {
+        has_default_id: false,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: Some(need::EDIT_DATA),
+    },
+    &[
+        ("", r#"
+[[steps]]
+id = "down"
+stop = { nodes = "validator-0" }
+
+[[steps]]
+id = "backup"
+snapshot = { nodes = "validator-0" }
+
+[[steps]]
+heal = "down"
+
+[[steps]]
+wait = "5s"
+
+[[steps]]
+stop = { nodes = "validator-0" }
+
+[[steps]]
+restore = { of = "backup", unsafe_double_sign = true }
+"#),
+    ],
+}
 
 /// Default number of bytes to corrupt in each file.
 const DEFAULT_BYTES: u64 = 16;
 
-pub(super) fn validate_snapshot(
+fn validate_snapshot(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    snapshot: &At<raw::Snapshot>,
+    snapshot: &At<SnapshotTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let selectors = snapshot.nodes.as_ref()?;
@@ -63,10 +191,10 @@ pub(super) fn require_single_component(net: &CheckedNetwork, span: &Span, out: &
     Some(())
 }
 
-pub(super) fn validate_restore(
+fn validate_restore(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    restore: &At<raw::Restore>,
+    restore: &At<RestoreTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let of = resolve_or_latest(ctx, &restore.of, RefKind::Snapshot, out)?;
@@ -105,10 +233,10 @@ fn first_rekeyed(net: &CheckedNetwork, step: usize, nodes: &[NodeName]) -> Optio
     moved.find(|name| nodes.contains(name)).cloned()
 }
 
-pub(super) fn validate_corrupt_files(
+fn validate_corrupt_files(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    corrupt: &At<raw::CorruptFiles>,
+    corrupt: &At<CorruptFilesTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let bytes = out.number_or(&corrupt.bytes, "bytes", 1..=4096, DEFAULT_BYTES);

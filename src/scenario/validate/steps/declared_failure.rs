@@ -7,10 +7,9 @@ use trialnet_model::{Action, Window};
 use super::context::StepContext;
 use crate::diag::nearest;
 use crate::raw::{At, EXPECT_REJECTION};
+use crate::step_type::{OnFailure, StepTraits};
 use crate::validate::reporter::Reporter;
 
-/// The actions after whose failure the run can continue.
-const ACTIONS: [&str; 5] = ["expect", "run", "upgrade", "rollback", "wait"];
 /// The codes that arise only after the end of the step that would declare them.
 const LATE_CODES: [FindingCode; 5] = [
     FindingCode::ExpectFailure,
@@ -27,7 +26,7 @@ pub(super) fn validate_fails_with(
     action: &Action,
     out: &mut Reporter<'_>,
 ) -> Option<FindingCode> {
-    if !ACTIONS.contains(&ctx.action) {
+    if StepTraits::of(ctx.action)?.on_failure == OnFailure::EndsRun {
         let message = format!("`fails_with` does not apply to `{}`", ctx.action);
         let help = match ctx.action {
             "tx" => EXPECT_REJECTION,

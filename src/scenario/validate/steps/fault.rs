@@ -85,6 +85,8 @@ fn require_needs(
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     let (feature, at) = match selected_by {
+        // A shorthand such as `delete_pod` has set it.
+        Some(setting) if setting.key == setting.at => (format!("`{}`", out.text(&setting.key)), &setting.at),
         Some(setting) => (
             format!("`{} = {}`", out.text(&setting.key), out.text(&setting.at)),
             &setting.at,

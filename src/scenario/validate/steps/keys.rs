@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use trialnet_model::codes::scenario as code;
 
 use crate::diag::Span;
+use crate::fault_type::FaultType;
 use crate::raw::{self, At};
 use crate::validate::reporter::Reporter;
 
@@ -31,7 +32,8 @@ pub(crate) const COMMON_KEYS: [&str; 9] = [
 
 /// Returns the key and span of a step's action, and checks that there is exactly one.
 pub(super) fn action_key<'s>(step: &'s At<raw::Step>, out: &mut Reporter<'_>) -> Option<(&'static str, &'s Span)> {
-    only_key(&step.present, &ACTIONS, &step.at, ("step", "action"), out)
+    let (keyword, at) = only_key(&step.present, &ACTIONS, &step.at, ("step", "action"), out)?;
+    Some((FaultType::long_form(keyword), at))
 }
 
 /// Returns the one key of `choices` that the table at `span` has. Reports a table with none or several.

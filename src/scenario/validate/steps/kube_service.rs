@@ -13,7 +13,7 @@ use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 
 /// Validates `NAME` or `NAME:PORT`. `conflicts` are the keys that the step cannot have with it, if it has them.
-pub(super) fn validate_kube_service(
+pub(crate) fn validate_kube_service(
     net: &CheckedNetwork,
     service: &At<String>,
     conflicts: &[Option<&Span>],

@@ -3,10 +3,10 @@
 pub(crate) mod jail;
 mod move_key;
 
-use trialnet_model::Action;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::{Action, Ms};
 
 use self::jail::{require_not_jailed, validate_jail};
 use self::move_key::validate_move_key;
@@ -14,11 +14,74 @@ use super::context::StepContext;
 use super::select::{Selectable, resolve_node, select, select_recipients};
 use super::timeline::Timeline;
 use crate::diag::Span;
-use crate::raw::{self, At};
+use crate::raw::{At, Named, Selectors, tables};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::needs::{reject_missing_query, require_of_network};
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
 use crate::validate::values::{DEFAULT_POWER, MAX_POWER};
+
+tables! {
+    /// Adds or removes validators or changes their voting power. Changes are applied one at a time, each after the
+    /// on-chain validator set reflects the previous one.
+    MembershipTable "`validators`" {
+        /// Nodes to add as validators, using the keys they already have. They do not need to be started.
+        add: Selectors,
+        /// Voting power of each added validator. Default: 10, as for a group.
+        power: u64,
+        /// New voting power by node name, for example { validator-0 = 20 }.
+        powers: Named<u64>,
+        /// Validators to remove from the set. The nodes keep running.
+        remove: Selectors,
+        /// Moves a validator's key to another node. Can only be combined with `within`.
+        r#move: MoveKeyTable,
+        /// Waits until the chain jails these validators for downtime, which removes their voting power. Can only be
+        /// combined with `within`.
+        jailed: Selectors,
+        /// Unjails these validators, which must be online again, and restores their voting power. Can only be combined
+        /// with `within`.
+        unjail: Selectors,
+        /// Timeout for all validator changes of this step together. Default: `timeouts.start`.
+        within: Ms,
+    }
+
+    /// Moves a validator's key: stops two nodes and swaps their consensus keys and signing state. `to` takes over as
+    /// the validator, and `from` continues as a full node.
+    MoveKeyTable "`move`" {
+        /// The validator that currently has the key.
+        from: String = required,
+        /// The node that receives the key. It must be started and must not be a validator.
+        to: String = required,
+    }
+}
+
+register_step! {
+    /// Adds or removes validators or changes their voting power, then waits until the on-chain validator set
+    /// reflects the change.
+    "validators": MembershipTable => validate_membership,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: None,
+    },
+    &[
+        ("", r#"
+[[steps]]
+validators = { powers = { validator-0 = 12 } }
+"#),
+        ("move", r#"
+[network]
+chain = "cometbft"
+validators = 4
+groups.full = { count = 1 }
+
+[[steps]]
+validators.move = { from = "validator-0", to = "full-0" }
+"#),
+    ],
+}
 
 /// A requested change to one node's voting power.
 struct RequestedChange {
@@ -30,10 +93,10 @@ struct RequestedChange {
     key: &'static str,
 }
 
-pub(super) fn validate_membership(
+fn validate_membership(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    membership: &At<raw::Membership>,
+    membership: &At<MembershipTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let add = &membership.add;
@@ -110,7 +173,7 @@ pub(super) fn validate_membership(
 fn requested_changes(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    membership: &raw::Membership,
+    membership: &MembershipTable,
     added_power: u64,
     equal_weights: bool,
     out: &mut Reporter<'_>,
@@ -202,7 +265,7 @@ fn check_power_change(
         ),
         _ => return Some(()),
     };
-    if ctx.may_have_rejected(&["validators", "tx"]) {
+    if ctx.may_have_rejected(&["validators", "unjail", "tx"]) {
         return None;
     }
     out.reject(code::VALIDATORS, &request.at, message, label, help)

@@ -1,18 +1,50 @@
-//! Validates `mine` and `expect.reorg`.
+//! The `mine` step.
 
 use trialnet_model::Action;
 
 use super::context::StepContext;
-use super::select::{require_running, resolve_node};
+use super::select::select_recipient;
 use super::timeline::Timeline;
-use crate::diag::Span;
-use crate::raw::{self, At};
+use crate::raw::{At, tables};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::reporter::Reporter;
 
-pub(super) fn validate_mine(
+tables! {
+    /// Makes a node mine blocks.
+    MineTable "`mine`" = "blocks" {
+        /// The node that mines. Default: the first started node without an active fault.
+        node: String,
+        /// Number of blocks. Default: 1.
+        blocks: u64,
+    }
+}
+
+register_step! {
+    /// Makes a node mine blocks, on a chain whose definition has a `mine` request.
+    "mine": MineTable => validate_mine,
+    StepTraits {
+        has_default_id: false,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: None,
+    },
+    &[
+        ("", r#"
+[network]
+chain = "litecoin-on-demand"
+groups.miner = { count = 3 }
+
+[[steps]]
+mine = { node = "miner-0", blocks = 5 }
+"#),
+    ],
+}
+
+fn validate_mine(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    mine: &At<raw::Mine>,
+    mine: &At<MineTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     ctx.net.chain?;
@@ -21,22 +53,9 @@ pub(super) fn validate_mine(
         return out.reject_on_chain(&mine.key, "this chain has no request that mines a block", help);
     }
     let blocks = out.number_or(&mine.blocks, "blocks", 1..=10_000, 1);
-    let name = mine.node.as_ref()?;
-    let node = resolve_node(ctx.net, name, out)?;
-    require_running(ctx, timeline, &[node].into(), &name.at, out)?;
+    let node = select_recipient(ctx, timeline, mine.node.as_ref(), out)?;
     Some(Action::Mine {
         node: ctx.net.name(node),
         blocks: blocks?,
     })
-}
-
-/// Rejects `expect.reorg` unless the observer detects reorganizations on this chain.
-pub(super) fn require_reorgs(ctx: &StepContext<'_>, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    ctx.net.chain?;
-    let network = &ctx.plan.network;
-    if network.records_branches() || network.reports_finalized() && network.exposes(trialnet_model::RpcData::Blocks) {
-        return Some(());
-    }
-    let help = "the chain needs a `block` query, and either `consensus = \"longest-chain\"` or a `finalized` query";
-    out.reject_on_chain(span, "trialnet does not detect reorganizations on this chain", help)
 }

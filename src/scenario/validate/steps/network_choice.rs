@@ -2,9 +2,11 @@
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::networks::RemoteStep;
-use trialnet_model::{Action, Step};
+use trialnet_model::{Action, Ms, Step};
 
 use super::context::StepContext;
+use super::join::JoinTable;
+use super::run::RunTable;
 use super::timeline::Timeline;
 use crate::diag::did_you_mean;
 use crate::raw::{self, At, OptionalKey as _};
@@ -41,7 +43,7 @@ pub(super) fn find_owner(ctx: &StepContext<'_>, step: &At<raw::Step>, out: &mut 
     if step.present.has("network") || ctx.net.networks.all.is_empty() {
         return resolve_network(ctx.net, step.network.as_ref(), out);
     }
-    if let Some(id) = step.join.as_ref().and_then(|join| join.id.as_ref())
+    if let Some(id) = step.action.get::<JoinTable>("join").and_then(|join| join.id.as_ref())
         && let Some(joined) = ctx.plan.find_step_before(ctx.index, id)
     {
         return match joined.remote() {
@@ -49,7 +51,10 @@ pub(super) fn find_owner(ctx: &StepContext<'_>, step: &At<raw::Step>, out: &mut 
             None => Some(ctx.net.networks.own.clone()),
         };
     }
-    let on_host = matches!(ctx.action, "wait" | "join" | "run") && !step.run.iter().any(|run| run.present.has("node"));
+    let on_host = match step.action.get::<RunTable>("run") {
+        Some(run) => !run.present.has("node"),
+        None => matches!(ctx.action, "wait" | "join" | "run"),
+    };
     if on_host && !step.when.as_ref().is_some_and(|when| when.present.has("within")) {
         return resolve_network(ctx.net, None, out);
     }
@@ -69,7 +74,10 @@ pub(super) fn plan_remote_step(
     owner: String,
     out: &Reporter<'_>,
 ) -> Step {
-    ctx.advance_time(timeline, step.wait.value().unwrap_or_default());
+    ctx.advance_time(
+        timeline,
+        step.action.get::<Ms>("wait").map_or_default(|wait| wait.value),
+    );
     Step {
         index: ctx.index,
         id: step.id.value(),
@@ -87,19 +95,4 @@ pub(super) fn plan_remote_step(
             keyword: ctx.action.to_owned(),
         }),
     }
-}
-
-/// Rejects a reference, written as `id`, to the step with this index if another network runs that step.
-pub(super) fn require_own_step(
-    net: &CheckedNetwork,
-    id: &At<String>,
-    index: usize,
-    out: &mut Reporter<'_>,
-) -> Option<()> {
-    let Some(RemoteStep { network, .. }) = net.plan.step_at(index).and_then(Step::remote) else {
-        return Some(());
-    };
-    let message = format!("step `{id}` belongs to the network `{network}`");
-    let help = format!("write `network = \"{network}\"` in this step");
-    out.reject(code::NETWORKS, &id.at, message, "a step of another network", help)
 }

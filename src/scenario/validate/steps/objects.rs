@@ -1,21 +1,21 @@
-//! Validates the steps on the user's own Kubernetes objects: `apply`, `patch` and `expect.resource`.
+//! The `apply` and `patch` steps, which change the user's own Kubernetes objects.
 
+use serde_json::Value;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::kubernetes::objects::{Change, Chart, DeployedGroup, GroupState, ResourceCheck, StepChange};
-use trialnet_model::record::reading::Predicate;
+use trialnet_model::kubernetes::objects::{Change, Chart, DeployedGroup, GroupState, StepChange};
 use trialnet_model::{Action, Disruption, Fault, FaultDuration, LinkFaults, Ms, ProcessAction, Targets};
 use trialnet_template::Variables;
 
 use super::context::StepContext;
-use super::expect::readings::validate_predicate;
-use super::expect::window::validate_window;
 use super::repeat::{Repetition, plan_fault};
 use super::scale::validate_start;
 use super::select::{Selectable, select};
 use super::timeline::Timeline;
 use super::upgrade::expected_version;
-use crate::raw::{self, At, OptionalKey as _};
+use crate::raw::{At, OptionalKey as _, ReleaseKeys, Selectors, tables};
+use crate::step_type::PlannedAction;
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::network::deploy::{
     RELEASE_KEYS, check_object_templates, object_variables, require_table, validate_release,
 };
@@ -25,11 +25,136 @@ use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
 
-/// Validates an `apply` or `patch` step. Returns its effect on the nodes, and its change.
-pub(super) fn change_objects(
+tables! {
+    /// Creates or updates objects in the run's namespace.
+    ApplyTable "`apply`" = "manifests" {
+        /// Templates of YAML manifests. Each is the path of a file or, if it has several lines, the text itself.
+        manifests: Vec<At<String>> = required,
+        ..effect: ChangeEffect,
+    }
+
+    /// Changes fields of an object, or the chart or values of a group's Helm release.
+    PatchTable "`patch`" = "chart" {
+        /// The object to change, as `KIND/NAME`, for example "statefulset/node". Requires `fields`.
+        object: String,
+        /// The fields to merge into `object`. Strings are templates.
+        fields: Value,
+        ..release: ReleaseKeys,
+        ..effect: ChangeEffect,
+    }
+
+    /// The keys that declare what a change of objects does to the nodes.
+    ChangeEffect "this step" {
+        /// The group with `deploy` that the step concerns. Default: the only such group, if there is exactly one.
+        group: String,
+        /// Declares that a controller replaces pods of the group. The step ends when the new pods respond.
+        rollout: RolloutTable,
+        /// Declares how many of the group's nodes have a pod after the change. The step ends when the added nodes
+        /// respond, or the removed ones are gone.
+        replicas: u64,
+        /// Timeout for Helm, and for the `rollout` or the change of `replicas`. Default: `timeouts.start`.
+        within: Ms,
+    }
+
+    /// The replacement of pods by a controller.
+    RolloutTable "`rollout`" {
+        /// The nodes whose pods are replaced. Default: all nodes of the group that have a pod.
+        nodes: Selectors,
+        /// The version that the nodes must report afterwards. It is also the template variable `version`.
+        version: String,
+        /// The step fails if more of the nodes than this do not respond to RPC at the same time. Default: no limit.
+        max_unavailable: u64,
+    }
+}
+
+register_step! {
+    /// Creates or updates Kubernetes objects from manifests.
+    "apply": ApplyTable => validate_apply,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: true,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: None,
+    },
+    &[
+        ("", r#"
+[[steps]]
+apply.manifests = ["""
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: settings }
+data: { level: debug }
+"""]
+"#),
+    ],
+}
+
+register_step! {
+    /// Changes a Kubernetes object, or the values of a Helm release.
+    "patch": PatchTable => validate_patch_step,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: true,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: None,
+    },
+    &[
+        ("", r#"
+[network]
+chain = "devnode"
+
+[network.groups.validator]
+count = 4
+selector = "app=validator"
+deploy.chart = "oci://registry.example/validator"
+
+[[steps]]
+patch = { values.logLevel = "debug", rollout.max_unavailable = 1 }
+"#),
+        ("rollout", r#"
+[network]
+chain = "devnode"
+
+[network.groups.validator]
+count = 4
+selector = "app=validator"
+deploy.chart = "oci://registry.example/validator"
+
+[[steps]]
+patch.values.logLevel = "debug"
+patch.rollout = { nodes = "group:validator", max_unavailable = 1 }
+"#),
+    ],
+}
+
+fn validate_apply(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    step: &raw::Step,
+    apply: &At<ApplyTable>,
+    out: &mut Reporter<'_>,
+) -> Option<PlannedAction> {
+    let (action, change) = change_objects(ctx, timeline, Some(apply), None, out)?;
+    Some(PlannedAction(action, Some(change)))
+}
+
+fn validate_patch_step(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    patch: &At<PatchTable>,
+    out: &mut Reporter<'_>,
+) -> Option<PlannedAction> {
+    let (action, change) = change_objects(ctx, timeline, None, Some(patch), out)?;
+    Some(PlannedAction(action, Some(change)))
+}
+
+/// Validates an `apply` or `patch` step. Returns its effect on the nodes, and its change.
+fn change_objects(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    apply: Option<&ApplyTable>,
+    patch: Option<&PatchTable>,
     out: &mut Reporter<'_>,
 ) -> Option<(Action, StepChange)> {
     let needs = [need::CLUSTER, need::CHANGE_OBJECTS];
@@ -39,8 +164,6 @@ pub(super) fn change_objects(
         &format!("`{}`", ctx.action),
         &ctx.key,
     )?;
-    let apply = step.apply.as_deref();
-    let patch = step.patch.as_deref();
     let effect = apply.map(|apply| &apply.effect).or(patch.map(|patch| &patch.effect))?;
     let within = ctx.timeout_or_default(timeline, &effect.within, 0, out)?;
     let group = concerned_group(ctx.net, effect.group.as_ref(), out)?;
@@ -93,7 +216,7 @@ pub(super) fn change_objects(
 
 /// Returns the deployed group that a step names or, if it names none, the only one. `None` if `name` is invalid.
 #[expect(clippy::option_option, reason = "a valid step may concern no group")]
-fn concerned_group(
+pub(crate) fn concerned_group(
     net: &CheckedNetwork,
     name: Option<&At<String>>,
     out: &mut Reporter<'_>,
@@ -139,7 +262,7 @@ fn current_chart<'a>(net: &'a CheckedNetwork, group: &'a DeployedGroup) -> Optio
 
 fn validate_patch(
     ctx: &StepContext<'_>,
-    patch: &raw::Patch,
+    patch: &PatchTable,
     group: Option<&DeployedGroup>,
     state: Option<&GroupState>,
     out: &mut Reporter<'_>,
@@ -173,7 +296,11 @@ fn validate_patch(
 }
 
 /// Checks that `object` has the form `KIND/NAME`.
-fn object_reference(object: &At<String>, variables: Option<Variables>, out: &mut Reporter<'_>) -> Option<String> {
+pub(crate) fn object_reference(
+    object: &At<String>,
+    variables: Option<Variables>,
+    out: &mut Reporter<'_>,
+) -> Option<String> {
     // After an earlier problem, the group's variables are unknown.
     let Some(variables) = variables else {
         return Some(object.value.clone());
@@ -191,7 +318,7 @@ fn object_reference(object: &At<String>, variables: Option<Variables>, out: &mut
 fn validate_rollout(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    rollout: &At<raw::Rollout>,
+    rollout: &At<RolloutTable>,
     group: &DeployedGroup,
     state: &mut GroupState,
     out: &mut Reporter<'_>,
@@ -266,35 +393,4 @@ fn declare_effect(ctx: &StepContext<'_>, keyword: &str, action: ProcessAction, n
     let disruptions = vec![Disruption::Process(action)];
     let targets = Targets::Nodes(ctx.net.names(nodes));
     Fault::new(&ctx.id, keyword, disruptions, targets, FaultDuration::Immediate)
-}
-
-pub(super) fn expect_resource(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    keys: &At<raw::ExpectResource>,
-    out: &mut Reporter<'_>,
-) -> Option<Action> {
-    out.require_of_backend(need::CLUSTER, "`expect.resource`", &keys.key)?;
-    let window = validate_window(ctx, timeline, &keys.window, out);
-    let predicate = validate_predicate(ctx, &keys.predicate, out)?;
-    let object = object_reference(keys.object.as_ref()?, ctx.step_variables(None), out)?;
-    let pointer = keys.pointer.as_ref()?;
-    let rendered = check_template(&pointer.at, ctx.step_variables(None)?.render(pointer), out)?;
-    if !rendered.starts_with('/') {
-        let help = "write a JSON pointer, such as \"/status/readyReplicas\"";
-        return out.reject(code::QUERY, &pointer.at, "invalid pointer", "must start with `/`", help);
-    }
-    if predicate == Predicate::default() && !ctx.has_parse_error {
-        let message = "the value is not tested";
-        let help = "add a test, such as `equals = 1`";
-        return out.reject(code::BOUNDS, &keys.key, message, "same result in every run", help);
-    }
-    let group = concerned_group(ctx.net, keys.group.as_ref(), out)?;
-    Some(Action::Resource(ResourceCheck {
-        object,
-        group: group.map(|group| group.name),
-        pointer: pointer.value.clone(),
-        predicate,
-        window: window?,
-    }))
 }

@@ -11,17 +11,60 @@ use super::context::StepContext;
 use super::messages::validate_messages;
 use super::select::select_recipients;
 use super::timeline::Timeline;
-use super::transactions::{require_transactions, validate_fails};
-use crate::raw::{self, At, Named, OptionalKey as _};
+use super::tx::{require_transactions, validate_fails};
+use crate::raw::{At, Named, OptionalKey as _, keywords, tables};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
 
+tables! {
+    /// A governance proposal with `params`, `message` or both. Later templates read `steps.ID.proposal_id`.
+    ProposeTable "`propose`" {
+        /// The parameters to change, by module, such as { staking.max_validators = 150 }. The others keep their values.
+        /// Strings are templates.
+        params: serde_json::Value,
+        /// The messages to execute, in the form of `tx.message`. Their authority may be omitted.
+        message: serde_json::Value,
+        /// The votes by node or group name, such as { validator-0 = "no" }. Default: "yes".
+        votes: Named<Vote>,
+        /// Whether the proposal is expedited. Requires Cosmos SDK 0.50 or later. Default: false.
+        expedited: bool,
+        /// Expects the proposal not to take effect, for a reason that contains this text: "rejected" for a lost vote,
+        /// or a part of the chain's error.
+        fails: String,
+    }
+}
+
+keywords!(impl Vote);
+
+register_step! {
+    /// Cosmos SDK: submits a governance proposal, votes with the validators, and waits until it has been executed.
+    "propose": ProposeTable => validate_propose,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: None,
+    },
+    &[
+        ("", r#"
+[network]
+chain = "cosmos-sdk"
+validators = 4
+
+[[steps]]
+propose.params.staking.max_validators = 150
+"#),
+    ],
+}
+
 const EXAMPLE: &str = "write `propose.params.staking.max_validators = 150`";
 
-pub(super) fn validate_propose(
+fn validate_propose(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    raw: &At<raw::Propose>,
+    raw: &At<ProposeTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let Some(governance) = ctx.net.chain?.capabilities().governance else {

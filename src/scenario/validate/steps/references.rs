@@ -1,14 +1,16 @@
 //! Step IDs, and the references from one step to another.
 
-use trialnet_model::Action;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::plan::networks::RemoteStep;
+use trialnet_model::{Action, Step};
 
 use super::context::{NamedStep, NamedSteps, StepContext};
 use super::keys::ACTIONS;
-use super::network_choice::require_own_step;
 use crate::diag::{Span, did_you_mean, list};
 use crate::fault_type::FaultType;
 use crate::raw::{self, At, OptionalKey as _};
+use crate::step_type::StepTraits;
+use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 
 /// The kind of step that a reference must name.
@@ -21,8 +23,7 @@ pub(crate) enum RefKind {
     Healable,
     Tx,
     Background,
-    /// A `load` step with `background = true`.
-    BackgroundLoad,
+    Load,
     /// An `upgrade` step with `background = true`.
     BackgroundUpgrade,
     /// An `upgrade` step, with or without `background = true`.
@@ -39,7 +40,7 @@ impl RefKind {
             Self::Tx => "a `tx` step",
             Self::Background => "a step with `background = true`",
             Self::BackgroundUpgrade => "an `upgrade` with `background = true`",
-            Self::BackgroundLoad => "a `load` with `background = true`",
+            Self::Load => "a `load`",
             Self::AnyUpgrade => "an `upgrade`",
             Self::Snapshot => "a `snapshot`",
         }
@@ -62,7 +63,7 @@ impl RefKind {
             Self::Tx => known.action == "tx",
             Self::Background => known.background,
             Self::BackgroundUpgrade => known.background && known.action == "upgrade",
-            Self::BackgroundLoad => known.background && known.action == "load",
+            Self::Load => known.action == "load",
             Self::AnyUpgrade => known.action == "upgrade",
             Self::Snapshot => known.action == "snapshot",
         }
@@ -76,9 +77,8 @@ pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Na
         let Some(&(keyword, key)) = step.present.among(&ACTIONS).first() else {
             continue;
         };
-        let referable = FaultType::find(keyword).is_some()
-            || ["load", "tx", "propose", "upgrade", "rollback", "validators", "snapshot"].contains(&keyword)
-            || ["scale", "apply", "patch"].contains(&keyword);
+        let keyword = FaultType::long_form(keyword);
+        let referable = StepTraits::of(keyword).is_some_and(|traits| traits.has_default_id);
         let (id, at) = match &step.id {
             Some(id) => {
                 out.check_name("ID", id, 40);
@@ -213,4 +213,14 @@ fn suggest_step(ctx: &StepContext<'_>, id: &str, expected: RefKind) -> String {
     } else {
         did_you_mean(id, ids)
     }
+}
+
+/// Rejects a reference, written as `id`, to the step with this index if another network runs that step.
+fn require_own_step(net: &CheckedNetwork, id: &At<String>, index: usize, out: &mut Reporter<'_>) -> Option<()> {
+    let Some(RemoteStep { network, .. }) = net.plan.step_at(index).and_then(Step::remote) else {
+        return Some(());
+    };
+    let message = format!("step `{id}` belongs to the network `{network}`");
+    let help = format!("write `network = \"{network}\"` in this step");
+    out.reject(code::NETWORKS, &id.at, message, "a step of another network", help)
 }

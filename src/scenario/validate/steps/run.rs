@@ -17,21 +17,67 @@ use super::generated::find_operation;
 use super::select::{require_started, resolve_node};
 use super::timeline::Timeline;
 use crate::diag::Problem;
-use crate::raw::{self, At, Named, OptionalKey as _};
+use crate::raw::{At, Named, OptionalKey as _, WindowKeys, tables};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::component::check_env;
 use crate::validate::needs::require_of_network;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
+
+tables! {
+    /// Runs a command on the host or inside a node, and expects it to exit with `exit_code`. With `within`, `for` or
+    /// `never`, the command is repeated every half second.
+    RunTable "`run`" = "command" {
+        /// Template of the program and its arguments, as a list or a string. No shell runs it.
+        command: CommandLine,
+        /// Instead of `command`: the name of one of the `operations` in the chain's definition, which runs in `node`.
+        operation: String,
+        /// If true, the step succeeds whatever the result is. Default: false.
+        optional: bool,
+        /// The node in whose home directory and environment the command runs. Default: the command runs on the host.
+        node: String,
+        /// The component of `node` whose container, binary and environment the command uses. Default: the first.
+        component: String,
+        /// Templates of additional environment variables.
+        env: Named<String>,
+        /// Time after which one execution of the command is killed. Default: 1m.
+        timeout: Ms,
+        /// The expected exit code. Default: 0.
+        exit_code: u64,
+        /// If true, the command changes the data of `node`, which must be down. The node may then start at a lower
+        /// height, as after `restore`.
+        changes_data: bool,
+        ..window: WindowKeys,
+    }
+}
+
+register_step! {
+    /// Runs a command on the host or inside a node, and checks its exit code.
+    "run": RunTable => validate_run,
+    StepTraits {
+        has_default_id: false,
+        can_run_in_background: true,
+        on_failure: OnFailure::CanContinue,
+        selects_targets: true,
+        need: None,
+    },
+    &[
+        ("", r#"
+[[steps]]
+run = { command = "./smoke-test.sh", timeout = "2m" }
+"#),
+    ],
+}
 
 /// The programs that pass their arguments to a shell.
 const SHELLS: [&str; 5] = ["sh", "bash", "dash", "zsh", "ssh"];
 /// How the names of the usual environment variables begin. Any other `$` may belong to a program such as `awk`.
 const VARIABLES: [&str; 5] = ["TRIALNET_", "HOME", "PATH", "PWD", "USER"];
 
-pub(super) fn validate_run(
+fn validate_run(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    run: &At<raw::Run>,
+    run: &At<RunTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let timeout =
@@ -94,7 +140,7 @@ pub(super) fn validate_run(
 /// Validates a step that runs the operation `name`, and returns the operation's kind.
 fn validate_operation(
     ctx: &StepContext<'_>,
-    run: &raw::Run,
+    run: &RunTable,
     name: &At<String>,
     out: &mut Reporter<'_>,
 ) -> Option<OperationKind> {
@@ -118,7 +164,7 @@ fn validate_operation(
 /// Validates the `command` and the `env` of a step. `node` is the index of the node in which the command runs.
 fn validate_command(
     ctx: &StepContext<'_>,
-    run: &At<raw::Run>,
+    run: &At<RunTable>,
     node: Option<usize>,
     place: &Place,
     out: &mut Reporter<'_>,
@@ -185,7 +231,7 @@ fn find_shell_syntax<'w>(words: &'w [String], env: &BTreeMap<String, String>) ->
 fn locate_command(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    run: &raw::Run,
+    run: &RunTable,
     out: &mut Reporter<'_>,
 ) -> Option<(Option<usize>, Place)> {
     let Some(name) = &run.node else {

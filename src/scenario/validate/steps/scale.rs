@@ -8,14 +8,90 @@ use super::fault::validate_fault;
 use super::select::{Selectable, select};
 use super::timeline::Timeline;
 use crate::fault_type::{FaultType, ParsedFault, SharedKeys};
+use crate::raw::Selectors;
+use crate::raw::tables;
 use crate::raw::{self, At};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::faults::stop::Stop;
 use crate::validate::reporter::Reporter;
+use trialnet_model::capability::need;
 
-pub(super) fn validate_scale(
+tables! {
+    /// Starts nodes.
+    StartTable "`start`" = "nodes" {
+        /// Nodes to start.
+        nodes: Selectors = required,
+    }
+
+    /// Sets the number of running nodes in a group. Starts the stopped nodes with the lowest numbers (like `start`), or
+    /// stops the running nodes with the highest numbers (like `stop`).
+    ScaleTable "`scale`" = "to" {
+        /// Name of the node group to scale.
+        group: String = required,
+        /// Number of nodes that should be running, from 0 to the group's `count`.
+        to: u64 = required,
+    }
+}
+
+register_step! {
+    /// Starts nodes that have `start = "manual"` or were stopped or killed.
+    "start": StartTable => validate_start_step,
+    StepTraits {
+        has_default_id: false,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: Some(need::START),
+    },
+    &[
+        ("", r#"
+[network]
+chain = "devnode"
+validators = 4
+groups.late = { count = 2, start = "manual" }
+
+[[steps]]
+start = { nodes = "group:late" }
+"#),
+    ],
+}
+
+register_step! {
+    /// Changes how many nodes of a group are running, by starting or stopping nodes.
+    "scale": ScaleTable => validate_scale,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: Some(need::START),
+    },
+    &[
+        ("", r#"
+[network]
+chain = "devnode"
+validators = 4
+groups.late = { count = 2, start = "manual" }
+
+[[steps]]
+scale = { group = "late", to = 2 }
+"#),
+    ],
+}
+
+fn validate_start_step(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    scale: &At<raw::Scale>,
+    start: &At<StartTable>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    validate_start(ctx, timeline, start.nodes.as_ref()?, out)
+}
+
+fn validate_scale(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    scale: &At<ScaleTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let group = scale.group.as_ref()?;

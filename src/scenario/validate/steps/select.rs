@@ -480,6 +480,21 @@ fn require_running_fault_nodes(
     out.reject(code::TWIN, span, message, "not running", help)
 }
 
+/// Returns the running node with this `name`, or else the first one that can receive a request.
+pub(super) fn select_recipient(
+    ctx: &StepContext<'_>,
+    timeline: &Timeline,
+    name: Option<&At<String>>,
+    out: &mut Reporter<'_>,
+) -> Option<usize> {
+    let Some(name) = name else {
+        return select_recipients(ctx, timeline, None, &ctx.key, out)?.first().copied();
+    };
+    let node = resolve_node(ctx.net, name, out)?;
+    require_running(ctx, timeline, &[node].into(), &name.at, out)?;
+    Some(node)
+}
+
 /// Resolves the nodes that receive transactions: those selected, or all started nodes without an active fault.
 pub(super) fn select_recipients(
     ctx: &StepContext<'_>,

@@ -1,5 +1,7 @@
 //! Validates upgrades and rollbacks: their nodes, target version and batches.
 
+mod keys;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
@@ -8,9 +10,10 @@ use trialnet_model::{
     Action, Disruption, Fault, FaultDuration, Ms, NodeName, ProcessAction, RpcData, Targets, Version,
 };
 
+pub(crate) use self::keys::UpgradeTable;
+use self::keys::{GateTable, RollbackTable};
 use super::context::StepContext;
 use super::data::require_single_component;
-use super::expect::finality::finality_timeout;
 use super::references::{RefKind, resolve_or_latest};
 use super::repeat::{Repetition, plan_fault};
 use super::select::{Selectable, require_up, select_running};
@@ -18,6 +21,7 @@ use super::timeline::Timeline;
 use crate::diag::Problem;
 use crate::raw::{self, At, Named, OptionalKey as _, Selectors};
 use crate::validate::component::check_env;
+use crate::validate::expectations::finality::finality_timeout;
 use crate::validate::needs::require_query;
 use crate::validate::network::versions::{
     check_combined_config, check_config, check_version, validate_config_overrides,
@@ -37,7 +41,7 @@ const VOTE_MARGIN: (Ms, u64) = (Ms::secs(5), 5);
 pub(super) fn validate_upgrade(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    upgrade: &At<raw::Upgrade>,
+    upgrade: &At<UpgradeTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let nodes = &upgrade.nodes;
@@ -124,7 +128,7 @@ pub(super) fn validate_upgrade(
     valid.map(|()| Action::Upgrade(upgrade))
 }
 
-fn strategy_of(upgrade: &raw::Upgrade) -> Strategy {
+fn strategy_of(upgrade: &UpgradeTable) -> Strategy {
     let default = if upgrade.present.has("plan") {
         Strategy::AtHeight
     } else {
@@ -134,7 +138,7 @@ fn strategy_of(upgrade: &raw::Upgrade) -> Strategy {
 }
 
 /// Returns the names in an upgrade's `changes`, if it has valid ones.
-fn validate_changes(ctx: &StepContext<'_>, upgrade: &raw::Upgrade, out: &mut Reporter<'_>) -> Option<Vec<String>> {
+fn validate_changes(ctx: &StepContext<'_>, upgrade: &UpgradeTable, out: &mut Reporter<'_>) -> Option<Vec<String>> {
     let changes = upgrade.changes.as_ref()?;
     if ctx.net.chain?.capabilities().governance.is_none() {
         let help = "remove `changes`; it only applies to Cosmos SDK chains";
@@ -151,7 +155,7 @@ fn validate_changes(ctx: &StepContext<'_>, upgrade: &raw::Upgrade, out: &mut Rep
 }
 
 /// Returns whether the nodes replace their own binary. Rejects the keys that would need a restart by trialnet.
-fn validate_supervised(upgrade: &raw::Upgrade, out: &mut Reporter<'_>) -> Option<bool> {
+fn validate_supervised(upgrade: &UpgradeTable, out: &mut Reporter<'_>) -> Option<bool> {
     let Some(key) = upgrade.supervised.as_ref().filter(|key| key.value) else {
         return Some(false);
     };
@@ -173,7 +177,7 @@ fn validate_supervised(upgrade: &raw::Upgrade, out: &mut Reporter<'_>) -> Option
 }
 
 /// Returns the ID of the earlier step that has passed the upgrade's `plan`, if the upgrade has no height of its own.
-fn find_replayed(ctx: &StepContext<'_>, upgrade: &raw::Upgrade) -> Option<String> {
+fn find_replayed(ctx: &StepContext<'_>, upgrade: &UpgradeTable) -> Option<String> {
     let plan = upgrade.plan.as_ref().filter(|_| !upgrade.present.has("height"))?;
     let (_, id, _) = ctx
         .plan
@@ -186,7 +190,7 @@ fn find_replayed(ctx: &StepContext<'_>, upgrade: &raw::Upgrade) -> Option<String
 fn upgraded_component(
     net: &CheckedNetwork,
     timeline: &Timeline,
-    upgrade: &raw::Upgrade,
+    upgrade: &UpgradeTable,
     to: &At<String>,
     upgraded: &Nodes,
     out: &mut Reporter<'_>,
@@ -223,12 +227,12 @@ fn upgraded_component(
 /// Validates the `config`, `env` and `args` that the upgraded nodes receive.
 fn validate_upgrade_settings(
     net: &CheckedNetwork,
-    upgrade: &raw::Upgrade,
+    upgrade: &UpgradeTable,
     to: &At<String>,
     upgraded: &Nodes,
     out: &mut Reporter<'_>,
 ) -> Settings {
-    let raw::Upgrade { config, env, args, .. } = upgrade;
+    let UpgradeTable { config, env, args, .. } = upgrade;
     for (key, _) in config.iter().flat_map(|config| &config.value.0) {
         let configuration = net.chain.map(trialnet_chain::Chain::configuration);
         if configuration.is_some_and(|chain| chain.is_in_genesis(key) && !chain.is_shared(key)) {
@@ -295,7 +299,7 @@ fn config_after(net: &CheckedNetwork, node: usize, settings: &Settings) -> BTree
 pub(super) fn validate_rollback(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    rollback: &At<raw::Rollback>,
+    rollback: &At<RollbackTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let of = resolve_or_latest(ctx, &rollback.of, RefKind::AnyUpgrade, out)?;
@@ -444,7 +448,7 @@ fn halt_and_failure_policy(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     strategy: Strategy,
-    upgrade: &raw::Upgrade,
+    upgrade: &UpgradeTable,
     upgraded: &Nodes,
     out: &mut Reporter<'_>,
 ) -> Option<(Option<u64>, Option<Proposal>, OnFailure)> {
@@ -495,7 +499,7 @@ fn halt_and_failure_policy(
 fn validate_proposal(
     ctx: &StepContext<'_>,
     strategy: Strategy,
-    upgrade: &raw::Upgrade,
+    upgrade: &UpgradeTable,
     plan: &At<String>,
     out: &mut Reporter<'_>,
 ) -> Option<Proposal> {
@@ -547,7 +551,7 @@ fn validate_proposal(
 fn plan_without_upgrade(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    upgrade: &raw::Upgrade,
+    upgrade: &UpgradeTable,
     plan: &At<String>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
@@ -642,10 +646,10 @@ pub(super) fn require_persistent_data(ctx: &StepContext<'_>, out: &mut Reporter<
 fn validate_gate(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
-    gate: Option<&raw::Gate>,
+    gate: Option<&GateTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Gate> {
-    let defaults = raw::Gate::default();
+    let defaults = GateTable::default();
     let gate = gate.unwrap_or(&defaults);
     let blocks = out.number_or(&gate.blocks, "blocks", 1..=MAX_COUNT, DEFAULT_GATE_BLOCKS);
     let within = match finality_timeout(ctx.net) {

@@ -1,21 +1,152 @@
-//! Validates `expect.rpc`, and the tests of the values that the engine reads from the nodes.
+//! Validates the test of a value.
 
+use serde_json::Value;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::trigger::TriggerEvent;
 use trialnet_model::record::reading::{Predicate, compile_regex, parse_number, text_of};
-use trialnet_model::{Condition, Expect, Window};
+use trialnet_model::{Action, Bounds, Expect, Window};
 use trialnet_template::PLACEHOLDER;
 
-use super::window::expect_on_nodes;
-use crate::raw::{self, At, OptionalKey as _, TestKeys};
-use crate::validate::chain::query::{RequestScope, validate_metric, validate_query};
+use super::ExpectStep;
+use crate::raw::{self, At, OptionalKey as _};
+use crate::validate::chain::query::validate_metric;
 use crate::validate::network::services::common_layout;
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
-use crate::validate::steps::kube_service::validate_kube_service;
-use crate::validate::steps::timeline::Timeline;
-use crate::validate::steps::transactions::validate_fails;
 use crate::validate::template::check_template;
+
+impl ExpectStep<'_, '_> {
+    /// Validates the test of a value that the engine reads. Its strings are templates.
+    pub(crate) fn test(&mut self) -> Option<Predicate> {
+        Some(Predicate {
+            same: self.same,
+            ..validate_predicate(self.ctx, &self.predicate, self.out)?
+        })
+    }
+
+    /// Validates the test of a text, without templates.
+    pub(crate) fn text_test(&mut self) -> Option<Predicate> {
+        let mut test = Predicate {
+            same: self.same,
+            ..Predicate::default()
+        };
+        if let Some(equals) = &self.predicate.equals {
+            test.equals = Some(non_empty_text(&equals.with(text_of(equals)), self.out)?.into());
+        }
+        if let Some(part) = &self.predicate.contains {
+            test.contains = Some(non_empty_text(part, self.out)?);
+        }
+        if let Some(pattern) = &self.predicate.matches {
+            test.matches = Some(check_regex(pattern, self.out)?);
+        }
+        Some(test)
+    }
+
+    /// Makes one of the expectation's own keys, if it is given, stand for `at_least`.
+    pub(crate) fn use_as_minimum(&mut self, count: Option<&At<u64>>) -> Option<()> {
+        let Some(count) = count else { return Some(()) };
+        if let Some(other) = self.predicate.at_least.replace(count.with(count.value.into())) {
+            let message = "the minimum is given twice";
+            return self.out.reject(
+                code::BOUNDS,
+                &other.key,
+                message,
+                "conflicting key",
+                "remove `at_least`",
+            );
+        }
+        Some(())
+    }
+
+    /// Validates the bounds of a whole number.
+    pub(crate) fn bounds(&mut self) -> Option<Bounds> {
+        let keys = &self.predicate;
+        let out = &mut *self.out;
+        let at_least = whole_number(keys.at_least.as_ref(), out)?;
+        let at_most = whole_number(keys.at_most.as_ref(), out)?;
+        if let Some(equals) = whole_number(keys.equals.as_ref(), out)? {
+            if at_least.is_some() || at_most.is_some() {
+                let message = "`equals` cannot be combined with `at_least` or `at_most`";
+                let help = "remove `equals`, or the bounds";
+                return out.reject(code::BOUNDS, &equals.key, message, "conflicting key", help);
+            }
+            return Some(Bounds::exactly(equals.value));
+        }
+        match (&at_least, &at_most) {
+            // The bound is invalid or misspelled, which has been reported.
+            (None, None) if self.ctx.has_parse_error => None,
+            (None, None) => {
+                let message = "this expectation requires `at_least`, `at_most` or `equals`";
+                let help = "write `at_least = 5`, `at_most = 10`, or both";
+                out.reject(code::BOUNDS, &self.span, message, "no bound", help)
+            }
+            (Some(min), Some(max)) if min.value > max.value => {
+                let message = format!("`at_least` ({min}) is greater than `at_most` ({max})");
+                let help = "swap the two values, or remove one";
+                let problem = out.report(code::BOUNDS, &max.at, message, "less than `at_least`", help);
+                problem.add_related(&min.at, "lower bound set here");
+                None
+            }
+            (Some(min), None) if min.value == 0 => {
+                let message = "this can never fail: every value is at least 0";
+                out.reject(
+                    code::BOUNDS,
+                    &min.at,
+                    message,
+                    "always true",
+                    "set `at_least` to 1 or more",
+                )
+            }
+            _ => Some(Bounds {
+                at_least: at_least.value(),
+                at_most: at_most.value(),
+            }),
+        }
+    }
+
+    /// Returns the step's action, unless `test` gives `expect` the same result in every run.
+    pub(crate) fn check_test(&mut self, expect: Expect, test: &Predicate) -> Option<Action> {
+        let ctx = self.ctx;
+        let nodes = expect.nodes.as_ref().map_or(ctx.plan.network.nodes.len(), Vec::len);
+        let [least, most] = [&test.at_least, &test.at_most].map(|bound| parse_number(bound.as_ref()?));
+        let is_empty = *test == Predicate::default();
+        let (message, help) = match expect.window {
+            _ if ctx.has_parse_error => return Some(Action::Expect(expect)),
+            _ if is_empty && expect.keeps_value() => match ctx.steps.ids.find(&ctx.id) {
+                Some(_) => return Some(Action::Expect(expect)),
+                None => (
+                    "the value is neither tested nor kept",
+                    "add a test, such as `equals = 1`, or give the step an `id` to read it later as `steps.ID.value`",
+                ),
+            },
+            _ if is_empty => ("the value is not tested", "add a test, such as `equals = 1`"),
+            _ if most.is_some() && least > most => ("`at_least` is greater than `at_most`", "swap the two values"),
+            _ if test.same && nodes < 2 => ("`same` needs at least two nodes", "select more nodes"),
+            Window::Never if test.same => ("`same` cannot be combined with `never`", "use `within` or `for`"),
+            _ => return Some(Action::Expect(expect)),
+        };
+        self.out
+            .reject(code::BOUNDS, &ctx.key, message, "same result in every run", help)
+    }
+}
+
+/// Converts a bound, if there is one. Returns `None` if it is not a whole number.
+#[expect(
+    clippy::option_option,
+    reason = "the outer one is the failure, as everywhere in validation"
+)]
+fn whole_number(bound: Option<&At<Value>>, out: &mut Reporter<'_>) -> Option<Option<At<u64>>> {
+    let Some(bound) = bound else { return Some(None) };
+    let Some(number) = bound.as_u64() else {
+        let message = format!("invalid bound {}: expected an integer of at least 0", bound.value);
+        let help = match bound.as_str().map(str::parse::<u64>) {
+            Some(Ok(number)) => format!("replace the value with `{number}`"),
+            _ => "write a whole number, such as 3".to_owned(),
+        };
+        return out.reject(code::WRONG_TYPE, &bound.at, message, "not a whole number", help);
+    };
+    Some(Some(bound.with(number)))
+}
 
 /// Validates a `when.metric` on these `nodes`.
 pub(crate) fn validate_metric_event(
@@ -38,69 +169,8 @@ pub(crate) fn validate_metric_event(
     Some(TriggerEvent::Metric(metric, test.into()))
 }
 
-pub(super) fn expect_rpc(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    raw: &At<raw::ExpectRpc>,
-    out: &mut Reporter<'_>,
-) -> Option<Expect> {
-    let mut selectors = raw.test.nodes.iter().flat_map(|selectors| selectors.iter());
-    let is_on_nodes = selectors.all(|name| ctx.plan.service(name).is_none()) && !ctx.plan.network.nodes.is_empty();
-    let service = match &raw.service {
-        Some(service) => {
-            let conflicts = [raw.test.nodes.key_span(), raw.test.same.key_span()];
-            Some(validate_kube_service(ctx.net, service, &conflicts, out)?)
-        }
-        None => None,
-    };
-    let mut variables = ctx.step_variables(None)?;
-    if is_on_nodes && service.is_none() {
-        variables = variables.with_node(&ctx.plan.network.nodes[0].name);
-    }
-    let layout = common_layout(ctx.net, raw.test.nodes.as_ref())?;
-    let mut scope = RequestScope::new(&variables, &layout);
-    if is_on_nodes {
-        scope = scope.with_query_defaults(ctx.net);
-    }
-    let query = validate_query(ctx.net, &raw.query, &raw.key, scope, out);
-    let mut test = validate_test(ctx, &raw.test, &raw.test.predicate, out)?;
-    if let Some(fails) = &raw.fails {
-        if test != Predicate::default() {
-            let message = "`fails` cannot be combined with a test of the value";
-            return out.reject(
-                code::BOUNDS,
-                &fails.key,
-                message,
-                "an error has no value",
-                "remove one of them",
-            );
-        }
-        check_template(&fails.at, ctx.step_variables(None)?.render(fails), out)?;
-        test.fails = Some(validate_fails(fails, out)?);
-    }
-    if let (Some(service), Some(query)) = (&raw.service, &query)
-        && query.request.sequence().any(|request| request.is_command())
-    {
-        let (message, help) = (
-            "a command cannot go through a Service",
-            "use `nodes`, or send a request",
-        );
-        return out.reject(code::NO_EFFECT, &service.key, message, "needs a request", help);
-    }
-    let condition = query.map(|query| match service {
-        Some(service) => Condition::ServiceResponse(service, query.into(), test.clone().into()),
-        None => Condition::Response(query.into(), test.clone().into()),
-    });
-    let expect = expect_on_nodes(ctx, timeline, condition, &raw.test.nodes, &raw.test.window, out)?;
-    check_test(ctx, &expect, &test, out).map(|()| expect)
-}
-
 /// Validates the templates, bounds and regular expression of a test.
-pub(crate) fn validate_predicate(
-    ctx: &StepContext<'_>,
-    keys: &raw::PredicateKeys,
-    out: &mut Reporter<'_>,
-) -> Option<Predicate> {
+fn validate_predicate(ctx: &StepContext<'_>, keys: &raw::PredicateKeys, out: &mut Reporter<'_>) -> Option<Predicate> {
     let variables = ctx.step_variables(None)?;
     for bound in [&keys.at_least, &keys.at_most].into_iter().flatten() {
         let rendered = check_template(&bound.at, variables.render_json(bound), out)?;
@@ -112,6 +182,10 @@ pub(crate) fn validate_predicate(
     if let Some(equals) = &keys.equals {
         check_template(&equals.at, variables.render_json(equals), out)?;
     }
+    if let Some(part) = &keys.contains {
+        check_template(&part.at, variables.render(part), out)?;
+        non_empty_text(part, out)?;
+    }
     if let Some(pattern) = &keys.matches {
         let rendered = check_template(&pattern.at, variables.render(pattern), out)?;
         check_regex(&pattern.with(rendered), out)?;
@@ -120,49 +194,10 @@ pub(crate) fn validate_predicate(
         equals: keys.equals.value(),
         at_least: keys.at_least.value(),
         at_most: keys.at_most.value(),
+        contains: keys.contains.value(),
         matches: keys.matches.value(),
         ..Predicate::default()
     })
-}
-
-/// Validates the test of a value of each node. `predicate` stands for that of `keys`.
-pub(super) fn validate_test(
-    ctx: &StepContext<'_>,
-    keys: &TestKeys,
-    predicate: &raw::PredicateKeys,
-    out: &mut Reporter<'_>,
-) -> Option<Predicate> {
-    Some(Predicate {
-        same: keys.same.value() == Some(true),
-        ..validate_predicate(ctx, predicate, out)?
-    })
-}
-
-/// Rejects a `test` that gives `expect` the same result in every run.
-pub(super) fn check_test(
-    ctx: &StepContext<'_>,
-    expect: &Expect,
-    test: &Predicate,
-    out: &mut Reporter<'_>,
-) -> Option<()> {
-    let nodes = expect.nodes.as_ref().map_or(ctx.plan.network.nodes.len(), Vec::len);
-    let [least, most] = [&test.at_least, &test.at_most].map(|bound| parse_number(bound.as_ref()?));
-    let (message, help) = match expect.window {
-        _ if ctx.has_parse_error => return Some(()),
-        _ if *test == Predicate::default() && expect.keeps_value() => match ctx.steps.ids.find(&ctx.id) {
-            Some(_) => return Some(()),
-            None => (
-                "the value is neither tested nor kept",
-                "add a test, such as `equals = 1`, or give the step an `id` to read it later as `steps.ID.value`",
-            ),
-        },
-        _ if *test == Predicate::default() => ("the value is not tested", "add a test, such as `equals = 1`"),
-        _ if most.is_some() && least > most => ("`at_least` is greater than `at_most`", "swap the two values"),
-        _ if test.same && nodes < 2 => ("`same` needs at least two nodes", "select more nodes"),
-        Window::Never if test.same => ("`same` cannot be combined with `never`", "use `within` or `for`"),
-        _ => return Some(()),
-    };
-    out.reject(code::BOUNDS, &ctx.key, message, "same result in every run", help)
 }
 
 /// Returns the pattern if it is a valid regular expression that does not match every text.
@@ -176,4 +211,12 @@ pub(crate) fn check_regex(pattern: &At<String>, out: &mut Reporter<'_>) -> Optio
         Ok(_) => return Some(pattern.value.clone()),
     };
     out.reject(code::BOUNDS, &pattern.at, message, "in this expression", help)
+}
+
+pub(crate) fn non_empty_text(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
+    if text.trim().is_empty() {
+        let message = "the expected text must not be empty";
+        return out.reject(code::BOUNDS, &text.at, message, "empty", "specify the text to match");
+    }
+    Some(text.value.clone())
 }

@@ -1,258 +1,163 @@
-//! Validates `expect.series`, and its short forms such as `expect.peers` and `expect.metric`.
+//! Validates an expectation on a series: its statistic, the units of its bounds, and its window.
 
 use serde_json::Value;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::record::load::{LoadGoal, MIN_BLOCKS, Threshold};
+use trialnet_model::record::load::MIN_BLOCKS;
 use trialnet_model::record::reading::Predicate;
 use trialnet_model::series::{BuiltinSeries, MEASUREMENT_INTERVAL, Series, SeriesCondition, Statistic, Unit, to_f64};
-use trialnet_model::{Condition, Expect, Ms, RpcData, Window};
+use trialnet_model::{Action, Condition, RpcData, Window};
 
-use super::load_goals::expect_load_goal;
-use super::readings::{check_test, validate_test};
-use super::validate_bounds;
-use super::window::expect_on_nodes;
-use crate::diag::{Span, did_you_mean, nearest};
-use crate::raw::{self, At, OptionalKey as _, Selectors, WindowKeys};
-use crate::validate::chain::query::validate_metric;
+use super::{ExpectStep, load_goals};
+use crate::diag::did_you_mean;
+use crate::expectation_type::{Grammar, Part, Tests};
+use crate::raw::At;
 use crate::validate::needs::{require_known_keys, require_of_network, require_of_nodes, require_query};
-use crate::validate::network::services::common_layout;
-use crate::validate::reporter::Reporter;
-use crate::validate::steps::context::StepContext;
-use crate::validate::steps::timeline::Timeline;
 
 /// The fewest values from which a mean, a percentile or a slope is computed.
 const MIN_VALUES: u64 = 5;
 
-/// Validates the condition `keyword` of `expect`, which is `series` or one of its short forms.
-pub(super) fn expect_series(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    keyword: &str,
-    expect: &raw::Expect,
-    out: &mut Reporter<'_>,
-) -> Option<Expect> {
-    let mut validator = Validator { ctx, timeline, out };
-    match keyword {
-        "series" => validator.series(expect.series.as_ref()?),
-        "metric" => validator.metric(expect.metric.as_ref()?),
-        "lag" => validator.number(BuiltinSeries::Lag, expect.lag.as_ref()?),
-        "peers" => validator.number(BuiltinSeries::Peers, expect.peers.as_ref()?),
-        "proposed" => validator.number(BuiltinSeries::Proposed, expect.proposed.as_ref()?),
-        "signed" => validator.number(BuiltinSeries::Signed, expect.signed.as_ref()?),
-        "block_time" => validator.block_time(expect.block_time.as_ref()?),
-        "throughput" => validator.throughput(expect.throughput.as_ref()?),
-        "latency" => validator.latency(expect.latency.as_ref()?),
-        other => unreachable!("the condition `{other}` has no validator"),
+/// The grammar of a Prometheus metric, whose bounds may be templates.
+pub(crate) const OF_METRIC: Grammar = Grammar {
+    tests: Tests::Any,
+    ..Grammar::SERIES_OF_NODES
+};
+
+/// The grammar of the block time.
+pub(crate) const OF_BLOCK_TIME: Grammar = Grammar {
+    nodes: Part::Meaningless("the block time is that of the whole chain; for one node, use `expect.lag`"),
+    tests: Tests::Quantity,
+    same: Part::Meaningless("the block time is that of the whole chain"),
+    statistic: Part::Applies,
+    of: Part::READ_DURING_STEP,
+    within: NEEDS_PERIOD,
+    r#for: Part::Applies,
+    never: NEEDS_PERIOD,
+};
+
+const NEEDS_PERIOD: Part = Part::Meaningless("a statistic of the block time describes a period; give that in `for`");
+
+/// Returns the parts of the grammar that have a meaning for a series.
+pub(crate) const fn grammar_of(series: &Series) -> Grammar {
+    match series {
+        Series::Metric(_) => OF_METRIC,
+        Series::Builtin(BuiltinSeries::BlockTime) => OF_BLOCK_TIME,
+        Series::Builtin(BuiltinSeries::Throughput | BuiltinSeries::Latency) => load_goals::OF_LOAD,
+        Series::Builtin(_) | Series::Counter(_) => Grammar::SERIES_OF_NODES,
     }
 }
 
-struct Validator<'v, 'c, 'r> {
-    ctx: &'v StepContext<'c>,
-    timeline: &'v mut Timeline,
-    out: &'v mut Reporter<'r>,
-}
+impl ExpectStep<'_, '_> {
+    pub(crate) fn has_statistic(&self) -> bool {
+        self.has_any(&["statistic", "percentile"])
+    }
 
-impl Validator<'_, '_, '_> {
-    fn series(&mut self, raw: &At<raw::ExpectSeries>) -> Option<Expect> {
-        let series = self.resolve_name(raw)?;
-        let statistic = match &raw.of {
-            Some(name) => self.parse_statistic(name)?,
-            None => default_statistic(&series),
-        };
-        self.reject_unused_keys(&series, &raw.present)?;
-        if let Series::Builtin(of_load @ (BuiltinSeries::Throughput | BuiltinSeries::Latency)) = series {
-            return self.load_series(of_load, statistic, raw);
+    /// Sets the statistic for which one of the expectation's own keys stands.
+    pub(crate) fn set_statistic(&mut self, statistic: Statistic) -> Option<()> {
+        if let Some(other) = self.statistic.replace(At::new(&self.span, statistic.to_string())) {
+            return self.reject_second_statistic(&other);
         }
-        let keys = &raw.test.predicate;
-        let mut convert = |bound: &Option<At<Value>>| match bound {
-            Some(bound) => Some(Some(bound.with(self.convert_bound(&series, statistic, bound)?))),
-            None => Some(None),
-        };
-        let predicate = raw::PredicateKeys {
-            equals: convert(&keys.equals)?,
-            at_least: convert(&keys.at_least)?,
-            at_most: convert(&keys.at_most)?,
-            matches: keys.matches.clone(),
-            ..raw::PredicateKeys::default()
-        };
-        let test = validate_test(self.ctx, &raw.test, &predicate, self.out);
-        self.finish(series, statistic, test, (&raw.test.nodes, &raw.test.window), &raw.key)
+        Some(())
     }
 
-    fn metric(&mut self, raw: &At<raw::ExpectMetric>) -> Option<Expect> {
-        let layout = common_layout(self.ctx.net, raw.test.nodes.as_ref())?;
-        let metric = validate_metric(raw.name.as_ref()?, &raw.metric, &layout, self.out)?;
-        let statistic = match raw.increase.value() {
-            Some(true) => Statistic::Increase,
-            _ => Statistic::Last,
-        };
-        let test = validate_test(self.ctx, &raw.test, &raw.test.predicate, self.out)?;
-        let scope = (&raw.test.nodes, &raw.test.window);
-        self.finish(Series::Metric(metric), statistic, Some(test), scope, &raw.key)
-    }
-
-    fn number(&mut self, series: BuiltinSeries, raw: &At<raw::ExpectNumber>) -> Option<Expect> {
-        let bounds = validate_bounds(
-            &raw.key,
-            &raw.present,
-            [&raw.at_least, &raw.at_most, &raw.equals],
-            self.out,
-        );
-        let (series, test) = (Series::Builtin(series), bounds.map(Predicate::from));
-        let statistic = default_statistic(&series);
-        self.finish(series, statistic, test, (&raw.nodes, &raw.window), &raw.key)
-    }
-
-    fn block_time(&mut self, raw: &At<raw::BlockTime>) -> Option<Expect> {
-        let series = Series::Builtin(BuiltinSeries::BlockTime);
-        let statistic = match self.out.number_or(&raw.percentile, "percentile", 1..=100, 100)? {
-            100 => Statistic::Max,
-            percent => Statistic::Percentile(percent.try_into().ok()?),
-        };
-        let test = self.out.positive_duration(&raw.at_most).map(|most| Predicate {
-            at_most: Some(most.duration().as_secs_f64().into()),
-            ..Predicate::default()
-        });
-        let window = WindowKeys {
-            r#for: Some(raw.r#for.clone()?),
-            ..WindowKeys::default()
-        };
-        self.finish(series, statistic, test, (&None, &window), &raw.key)
-    }
-
-    fn throughput(&mut self, raw: &At<raw::Throughput>) -> Option<Expect> {
-        let goal = (raw.at_least.as_ref()).map(|least| least.with(LoadGoal::Throughput(least.value)));
-        expect_load_goal(self.ctx, self.timeline, goal, &raw.load, &raw.key, self.out)
-    }
-
-    fn latency(&mut self, raw: &At<raw::Latency>) -> Option<Expect> {
-        let percent = self.out.number_or(&raw.percentile, "percentile", 1..=100, 95);
-        let bound = raw.at_most.as_ref().zip(percent);
-        let goal = bound.map(|(most, percent)| most.with(LoadGoal::Latency(percent, most.value)));
-        expect_load_goal(self.ctx, self.timeline, goal, &raw.load, &raw.key, self.out)
-    }
-
-    /// Validates an `expect.series` on the throughput or the latency. Only some statistics can account for the
-    /// transactions that are never committed.
-    fn load_series(
-        &mut self,
-        series: BuiltinSeries,
-        statistic: Statistic,
-        raw: &At<raw::ExpectSeries>,
-    ) -> Option<Expect> {
-        let raw::PredicateKeys { at_least, at_most, .. } = &raw.test.predicate;
-        let duration = raw.test.window.r#for.clone();
-        let percent = match statistic {
-            Statistic::Percentile(percent) => Some(u64::from(percent)),
-            Statistic::Max => Some(100),
-            _ => None,
-        };
-        let goal = match (series, at_least, at_most, percent) {
-            _ if duration.is_none() => None,
-            (BuiltinSeries::Throughput, Some(least), None, _) if statistic == Statistic::Mean => {
-                Some(least.with(LoadGoal::Throughput(self.threshold(series, least, |rate| rate)?)))
-            }
-            (BuiltinSeries::Latency, None, Some(most), Some(percent)) => {
-                let threshold = self.threshold(series, most, |seconds| Ms((seconds * 1000.0).round() as u64))?;
-                Some(most.with(LoadGoal::Latency(percent, threshold)))
-            }
-            _ => None,
-        };
-        if goal.is_none() {
-            let (message, help) = match series {
-                BuiltinSeries::Throughput => (
-                    "transactions are committed a block at a time, so only a minimum of their mean rate can be checked",
-                    r#"write `{ name = "throughput", at_least = 90, for = "10s" }`"#,
-                ),
-                _ => (
-                    "an uncommitted transaction has no latency, so only a maximum of a percentile can count it",
-                    r#"write `{ name = "latency", of = "p95", at_most = "2s", for = "10s" }`"#,
-                ),
-            };
-            return self
-                .out
-                .reject(code::BOUNDS, &raw.key, message, "cannot be checked", help);
-        }
-        let keys = raw::LoadKeys {
-            of: raw.load.clone(),
-            r#for: duration,
-            ..raw::LoadKeys::default()
-        };
-        expect_load_goal(self.ctx, self.timeline, goal, &keys, &raw.key, self.out)
-    }
-
-    /// Parses the bound of a load's series: a percentage of its fault-free value, or a quantity, which `convert` gets
-    /// in the series' unit.
-    fn threshold<T>(
-        &mut self,
-        series: BuiltinSeries,
-        bound: &At<Value>,
-        convert: fn(f64) -> T,
-    ) -> Option<Threshold<T>> {
-        let percent = bound
-            .as_str()
-            .and_then(|text| text.strip_suffix('%')?.parse::<f64>().ok());
-        if let Some(percent) = percent.filter(|percent| *percent > 0.0 && percent.is_finite()) {
-            return Some(Threshold::Percent(percent));
-        }
-        let value = self.convert_bound(&Series::Builtin(series), Statistic::Mean, bound)?;
-        Some(Threshold::Absolute(convert(to_f64(&value)?)))
-    }
-
-    /// Returns the built-in series with the expectation's name, or else the metric.
-    fn resolve_name(&mut self, raw: &raw::ExpectSeries) -> Option<Series> {
-        let name = raw.name.as_ref()?;
-        if let Some(series) = BuiltinSeries::named(name) {
-            return Some(Series::Builtin(series));
-        }
-        let known: Vec<_> = BuiltinSeries::all().map(BuiltinSeries::as_str).collect();
-        // The name of a metric nearly always starts with that of its program.
-        let is_metric = name.contains('_') && nearest(name, &known).is_none();
-        if !is_metric && !raw.present.has_any(&["labels", "port", "path"]) {
-            let help = format!(
-                "{}; for a Prometheus metric, add `port = \"metrics\"`",
-                did_you_mean(name, known)
-            );
-            let message = format!("unknown series \"{name}\"");
-            return self
-                .out
-                .reject(code::UNKNOWN_VALUE, &name.at, message, "unknown series", help);
-        }
-        let layout = common_layout(self.ctx.net, raw.test.nodes.as_ref())?;
-        validate_metric(name, &raw.metric, &layout, self.out).map(Series::Metric)
-    }
-
-    fn parse_statistic(&mut self, name: &At<String>) -> Option<Statistic> {
-        let statistic = name.parse().ok().filter(|statistic| *statistic != Statistic::First);
-        statistic.or_else(|| {
-            let help = did_you_mean(name, ["last", "min", "max", "mean", "p50", "p99", "increase", "slope"]);
-            let message = format!("unknown statistic \"{name}\"");
-            self.out
-                .reject(code::UNKNOWN_VALUE, &name.at, message, "unknown statistic", help)
-        })
-    }
-
-    fn reject_unused_keys(&mut self, series: &Series, present: &raw::PresentKeys) -> Option<()> {
-        const OF_METRICS: [&str; 5] = ["labels", "port", "path", "same", "matches"];
-        let unused = match series {
-            Series::Metric(_) => vec!["load"],
-            Series::Builtin(BuiltinSeries::Throughput | BuiltinSeries::Latency) => {
-                [&OF_METRICS[..], &["nodes", "equals", "within", "never"]].concat()
-            }
-            Series::Builtin(BuiltinSeries::BlockTime) => [&OF_METRICS[..], &["nodes", "load"]].concat(),
-            Series::Builtin(_) => [&OF_METRICS[..], &["load"]].concat(),
-        };
-        let Some(&(key, at)) = present.among(&unused).first() else {
-            return Some(());
-        };
-        let message = format!("`{key}` does not apply to the series `{series}`");
+    fn reject_second_statistic<T, R>(&mut self, key: &At<T>) -> Option<R> {
+        let message = "the statistic is given twice";
         self.out
-            .reject(code::NO_EFFECT, at, message, "no effect", format!("remove `{key}`"))
+            .reject(code::NO_EFFECT, &key.key, message, "conflicting key", "remove this key")
+    }
+
+    /// Like [`Self::on_series`], for a series of whole numbers.
+    pub(crate) fn on_count(&mut self, series: BuiltinSeries) -> Option<Action> {
+        let series = Series::Builtin(series);
+        if self.has_statistic() || self.same {
+            return self.on_series(series);
+        }
+        let test = self.bounds().map(Predicate::from);
+        let statistic = self.default_statistic(&series);
+        self.finish_series(series, statistic, test)
+    }
+
+    /// Builds the expectation that a statistic of `series` passes the step's test.
+    pub(crate) fn on_series(&mut self, series: Series) -> Option<Action> {
+        let statistic = self.validate_statistic(&series)?;
+        match series {
+            Series::Builtin(of_load @ (BuiltinSeries::Throughput | BuiltinSeries::Latency)) => {
+                return load_goals::validate_goal(self, of_load, statistic);
+            }
+            Series::Builtin(BuiltinSeries::BlockTime) if !self.has_any(&["for"]) => {
+                let period = self.ctx.plan.network.block_time * (2 * MIN_BLOCKS);
+                self.window.r#for = Some(At::new(&self.span, period));
+            }
+            Series::Counter(_) if self.statistic.is_none() && !self.same => {
+                let test = self.bounds().map(Predicate::from);
+                return self.finish_series(series, statistic, test);
+            }
+            _ => {}
+        }
+        let mut keys = self.predicate.clone();
+        for bound in [&mut keys.equals, &mut keys.at_least, &mut keys.at_most]
+            .into_iter()
+            .flatten()
+        {
+            bound.value = self.convert_bound(&series, statistic, bound)?;
+        }
+        self.predicate = keys;
+        let test = self.test();
+        self.finish_series(series, statistic, test)
+    }
+
+    fn validate_statistic(&mut self, series: &Series) -> Option<Statistic> {
+        if let Some(percentile) = self.percentile.clone() {
+            let percent = self.out.number_in_range(&percentile, "percentile", 1, 100)?;
+            let statistic = if percent == 100 {
+                Statistic::Max
+            } else {
+                Statistic::Percentile(percent.try_into().ok()?)
+            };
+            if self.statistic.replace(percentile.with(statistic.to_string())).is_some() {
+                return self.reject_second_statistic(&percentile);
+            }
+        }
+        let Some(name) = &self.statistic else {
+            return Some(self.default_statistic(series));
+        };
+        let Some(statistic) = name.parse().ok().filter(|statistic| *statistic != Statistic::First) else {
+            let help = match name.as_str() {
+                "average" | "avg" => "write \"mean\"".to_owned(),
+                "median" => "write \"p50\"".to_owned(),
+                _ => did_you_mean(name, ["last", "min", "max", "mean", "p50", "p99", "increase", "slope"]),
+            };
+            let message = format!("unknown statistic \"{name}\"");
+            return self
+                .out
+                .reject(code::UNKNOWN_VALUE, &name.at, message, "unknown statistic", help);
+        };
+        let is_level = matches!(statistic, Statistic::Min | Statistic::Mean | Statistic::Percentile(_));
+        if is_level && matches!(series, Series::Counter(_)) {
+            let message = format!("`{statistic}` has no meaning for a count that only grows");
+            let help = "remove the statistic to test the count, or use \"slope\" for its rate";
+            return self
+                .out
+                .reject(code::NO_EFFECT, &name.at, message, "no meaning here", help);
+        }
+        Some(statistic)
+    }
+
+    fn default_statistic(&self, series: &Series) -> Statistic {
+        match series {
+            // A halt is a single value, which a percentile would ignore.
+            Series::Builtin(BuiltinSeries::BlockTime) => Statistic::Max,
+            Series::Builtin(BuiltinSeries::Latency) => Statistic::Percentile(95),
+            Series::Builtin(BuiltinSeries::Throughput) => Statistic::Mean,
+            Series::Builtin(BuiltinSeries::Proposed | BuiltinSeries::Signed) => Statistic::Increase,
+            // The maximum of a count is its last value, but is tested only at the end of a `for`.
+            Series::Counter(_) if self.has_window() && !self.same => Statistic::Max,
+            Series::Builtin(_) | Series::Metric(_) | Series::Counter(_) => Statistic::Last,
+        }
     }
 
     /// Returns a bound as a number in the series' unit. That of a metric may also be a template.
-    fn convert_bound(&mut self, series: &Series, statistic: Statistic, bound: &At<Value>) -> Option<Value> {
+    pub(super) fn convert_bound(&mut self, series: &Series, statistic: Statistic, bound: &At<Value>) -> Option<Value> {
         let (unit, text) = (series.unit(), bound.as_str().unwrap_or_default());
         let quantity = match statistic {
             Statistic::Slope => unit.parse_slope(text),
@@ -277,49 +182,58 @@ impl Validator<'_, '_, '_> {
         }
     }
 
-    /// Validates the nodes and the window of the expectation at `span`. `test` is `None` if it is invalid.
-    fn finish(
-        &mut self,
-        series: Series,
-        statistic: Statistic,
-        test: Option<Predicate>,
-        (nodes, window): (&Option<At<Selectors>>, &WindowKeys),
-        span: &Span,
-    ) -> Option<Expect> {
+    /// Validates the nodes and the window. `test` is `None` if it is invalid.
+    fn finish_series(&mut self, series: Series, statistic: Statistic, test: Option<Predicate>) -> Option<Action> {
         if let Series::Builtin(series) = series {
-            self.require_from_chain(series, span)?;
+            self.require_from_chain(series)?;
         }
         let tested = test.map(|test| SeriesCondition {
             series,
             statistic,
             test,
         });
-        let condition = tested.clone().map(|tested| Condition::Series(tested.into()));
-        let expect = expect_on_nodes(self.ctx, self.timeline, condition, nodes, window, self.out)?;
+        let awaited = tested.as_ref().and_then(|tested| self.awaited_blocks(tested));
+        let expect = self.on_nodes(tested.clone().map(|tested| Condition::Series(tested.into())), awaited)?;
         let tested = tested?;
         if tested.builtin().is_some_and(BuiltinSeries::is_usage) {
-            let all = self.ctx.net.names(&self.ctx.net.all_nodes());
-            let (nodes, feature) = (
-                expect.nodes.as_ref().unwrap_or(&all),
-                format!("the series `{}`", tested.series),
-            );
-            require_of_nodes(self.ctx.net, nodes, &[need::USAGE], &feature, span, self.out)?;
+            let net = self.ctx.net;
+            let nodes = expect.nodes.clone().unwrap_or_else(|| net.names(&net.all_nodes()));
+            let feature = format!("the series `{}`", tested.series);
+            require_of_nodes(net, &nodes, &[need::USAGE], &feature, &self.span, self.out)?;
         }
-        check_test(self.ctx, &expect, &tested.test, self.out)?;
-        match self
-            .find_wrong_window(&tested, expect.window)
-            .filter(|_| !self.ctx.has_parse_error)
+        let window = expect.window;
+        let action = self.check_test(expect, &tested.test)?;
+        if !self.ctx.has_parse_error
+            && let Some((message, help)) = self.find_wrong_window(&tested, window)
         {
-            Some((message, help)) => self
+            return self
                 .out
-                .reject(code::BOUNDS, &self.ctx.key, message, "wrong window", help),
-            None => Some(expect),
+                .reject(code::BOUNDS, &self.ctx.key, message, "wrong window", help);
         }
+        Some(action)
+    }
+
+    /// Returns the number of blocks to allow time for, if a step without a window waits for a minimum count.
+    fn awaited_blocks(&self, tested: &SeriesCondition) -> Option<u64> {
+        let blocks_per_count = match tested.series {
+            _ if tested.upper_bound().is_some() => return None,
+            // The validators take turns to propose.
+            Series::Builtin(BuiltinSeries::Proposed) => self.ctx.plan.network.nodes.len() as u64,
+            Series::Builtin(BuiltinSeries::Signed) => 1,
+            Series::Counter(_) => 0,
+            Series::Builtin(_) | Series::Metric(_) => return None,
+        };
+        Some(
+            (tested.lower_bound()? as u64)
+                .saturating_mul(blocks_per_count)
+                .min(1_000_000),
+        )
     }
 
     /// Rejects a series that the chain does not show.
-    fn require_from_chain(&mut self, series: BuiltinSeries, span: &Span) -> Option<()> {
+    fn require_from_chain(&mut self, series: BuiltinSeries) -> Option<()> {
         let net = self.ctx.net;
+        let span = &self.span;
         let help = match series {
             BuiltinSeries::Peers => return require_query(net, RpcData::Peers, span, self.out),
             BuiltinSeries::Signed if net.plan.network.definition.is_some() => "add `signers` to `[queries]`",
@@ -358,11 +272,32 @@ impl Validator<'_, '_, '_> {
             Statistic::Min => tested.test.at_most.is_none() && tested.test.equals.is_none(),
             _ => false,
         };
-        let subject = format!("`{statistic}` of `{}`", tested.series);
+        let subject = match (&tested.series, statistic) {
+            (Series::Counter(counter), Statistic::Max) => format!("the number of {counter}"),
+            (series, _) => format!("`{statistic}` of `{series}`"),
+        };
+        let is_count = matches!(tested.series, Series::Counter(_));
+        let changes_with_blocks = is_count
+            || matches!(tested.builtin(), Some(BuiltinSeries::Height | BuiltinSeries::Lag))
+            || tested.builtin().is_some_and(BuiltinSeries::is_participation);
+        let is_range = tested.upper_bound().is_some() && tested.lower_bound().is_some_and(|least| least > 0.0);
         match window {
+            // The nodes' statistics are computed from different values, and are tested one by one.
+            _ if tested.test.same && statistic != Statistic::Last && tested.builtin().is_some() => Some((
+                format!("`same` has no meaning for {subject}, because the nodes are not read at the same times"),
+                "use `same` with `statistic = \"last\"`, or give bounds".to_owned(),
+            )),
+            Window::Now | Window::For(_) if tested.test.same && changes_with_blocks => Some((
+                format!("`same` has no meaning without `within`, because {subject} changes between two readings"),
+                "use `within` to wait until the nodes have the same value, or give bounds".to_owned(),
+            )),
+            Window::Within(_) | Window::Never if is_count && is_range && !needs_period => Some((
+                format!("a range has no meaning in this window, because {subject} can pass it between two readings"),
+                "give only `at_least`, or use `for` to test the count at the end of a period".to_owned(),
+            )),
             _ if is_per_block && matches!(statistic, Statistic::Last | Statistic::Increase) => Some((
                 format!("{subject} would ignore most blocks"),
-                "use `of = \"max\"`, or a percentile".to_owned(),
+                "use `statistic = \"max\"`, or a percentile".to_owned(),
             )),
             Window::For(time) if !needs_period || time >= least => None,
             _ if needs_period => Some((
@@ -379,16 +314,5 @@ impl Validator<'_, '_, '_> {
             )),
             _ => None,
         }
-    }
-}
-
-const fn default_statistic(series: &Series) -> Statistic {
-    match series {
-        // A halt is a single value, which a percentile would ignore.
-        Series::Builtin(BuiltinSeries::BlockTime) => Statistic::Max,
-        Series::Builtin(BuiltinSeries::Latency) => Statistic::Percentile(95),
-        Series::Builtin(BuiltinSeries::Throughput) => Statistic::Mean,
-        Series::Builtin(BuiltinSeries::Proposed | BuiltinSeries::Signed) => Statistic::Increase,
-        _ => Statistic::Last,
     }
 }

@@ -36,7 +36,12 @@ pub(super) fn detect_impossible(
         Condition::Restarts(bounds) | Condition::Reorg(bounds) if expect.window == Window::Never => {
             (bounds.at_least.unwrap_or(0) == 0).then(forbids_zero)
         }
-        Condition::Version { is } if !later => impossible_version(ctx.net, timeline, is, expect.nodes.as_deref()),
+        Condition::Version(test) if !later => impossible_version(
+            ctx.net,
+            timeline,
+            test.equals.as_ref()?.as_str()?,
+            expect.nodes.as_deref(),
+        ),
         Condition::Validators { count, powers } if !later => {
             impossible_validator_set(ctx.net, timeline, *count, powers)
         }
@@ -145,7 +150,7 @@ pub(crate) fn possible_versions(net: &CheckedNetwork, timeline: &Timeline, node:
 fn impossible_validator_set(
     net: &CheckedNetwork,
     timeline: &Timeline,
-    count: Option<u64>,
+    count: Option<Bounds>,
     powers: &BTreeMap<NodeName, u64>,
 ) -> Option<(String, String)> {
     // The validators of a defined chain need not correspond to its nodes.
@@ -165,7 +170,8 @@ fn impossible_validator_set(
         .collect();
     let least = known.iter().filter(|powers| !powers.contains(&0)).count() as u64;
     let most = known.iter().filter(|powers| powers.last() > Some(&0)).count() as u64;
-    let count = count.filter(|count| !(least..=most).contains(count))?;
+    let count = count.filter(|count| count.contains_uncertain(least, most) == Some(false))?;
+    let count = count.to_short_string();
     let help = if least == most {
         format!("the validator count is {least}")
     } else {

@@ -1,93 +1,60 @@
 //! Validates the time window of an expectation, and the nodes on which it is evaluated.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::series::BuiltinSeries;
-use trialnet_model::{Bounds, Condition, Expect, Finality, Ms, Window};
+use trialnet_model::{Action, Condition, Expect, Ms, Window};
 
+use super::ExpectStep;
 use crate::diag::Span;
-use crate::raw::{At, OptionalKey as _, Selectors, WindowKeys};
+use crate::raw::{OptionalKey as _, WindowKeys};
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
 use crate::validate::steps::select::{Selectable, select_running, select_started};
 use crate::validate::steps::timeline::Timeline;
 
-/// Builds an expectation on the selected `nodes`. Validates `nodes` and `window` even if `condition` is invalid
-/// (`None`).
-pub(super) fn expect_on_nodes(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    condition: Option<Condition>,
-    nodes: &Option<At<Selectors>>,
-    window: &WindowKeys,
-    out: &mut Reporter<'_>,
-) -> Option<Expect> {
-    let has_window = window.within.is_some() || window.r#for.is_some() || window.never.is_some();
-    let window = match condition.as_ref().and_then(|condition| awaited_blocks(ctx, condition)) {
-        Some(blocks) if !has_window => ctx.timeout_or_default(timeline, &None, blocks, out).map(Window::Within),
-        _ => validate_window(ctx, timeline, window, out),
-    };
-    let queries_nodes = condition.as_ref().is_some_and(needs_running_nodes);
-    // A later step may bring a node back while this expectation is pending.
-    let is_pending = ctx.background || window == Some(Window::Never);
-    let selectable = Selectable {
-        fault_nodes: true,
-        services: condition.as_ref().is_none_or(applies_to_services),
-    };
-    let nodes = match nodes {
-        Some(selectors) if queries_nodes && !is_pending => {
-            Some(select_running(ctx, timeline, selectors, selectable, out)?)
-        }
-        Some(selectors) => Some(select_started(ctx, timeline, selectors, selectable, out)?),
-        None => None,
-    };
-    Some(Expect {
-        condition: condition?,
-        nodes: nodes.map(|nodes| ctx.net.names(&nodes)),
-        window: window?,
-        any_node: false,
-    })
-}
-
-/// Whether a node that is down has no value for `condition`.
-fn needs_running_nodes(condition: &Condition) -> bool {
-    match condition.builtin_series() {
-        Some(series) => series != BuiltinSeries::DataSize && !series.is_participation(),
-        None => !matches!(
-            condition,
-            Condition::Log(_) | Condition::Restarts(_) | Condition::ServiceResponse(..)
-        ),
+impl ExpectStep<'_, '_> {
+    pub(crate) const fn has_window(&self) -> bool {
+        self.window.within.is_some() || self.window.r#for.is_some() || self.window.never.is_some()
     }
-}
 
-fn applies_to_services(condition: &Condition) -> bool {
-    match condition {
-        Condition::Series(tested) => tested.builtin().is_none_or(BuiltinSeries::is_usage),
-        other => matches!(
-            other,
-            Condition::Response(..) | Condition::Log(_) | Condition::Restarts(_)
-        ),
+    /// Builds an expectation on the step's nodes. Validates them and the window even if `condition` is invalid (`None`).
+    ///
+    /// Without a window, the step waits with the default timeout for `awaited` new blocks. If that is `None`, it checks
+    /// the condition once.
+    pub(crate) fn on_nodes(&mut self, condition: Option<Condition>, awaited: Option<u64>) -> Option<Expect> {
+        let has_window = self.has_window();
+        let Self { ctx, timeline, out, .. } = self;
+        let window = match awaited {
+            Some(blocks) if !has_window => ctx.timeout_or_default(timeline, &None, blocks, out).map(Window::Within),
+            _ => validate_window(ctx, timeline, &self.window, out),
+        };
+        let traits = condition.as_ref().map(Condition::traits);
+        // A later step may bring a node back while this expectation is pending.
+        let is_pending = ctx.background || window == Some(Window::Never);
+        let selectable = Selectable {
+            fault_nodes: true,
+            services: traits.is_none_or(|traits| traits.applies_to_services),
+        };
+        let nodes = match &self.nodes {
+            Some(selectors) if traits.is_some_and(|traits| traits.needs_running_nodes) && !is_pending => {
+                Some(select_running(ctx, timeline, selectors, selectable, out)?)
+            }
+            Some(selectors) => Some(select_started(ctx, timeline, selectors, selectable, out)?),
+            None => None,
+        };
+        Some(Expect {
+            condition: condition?,
+            nodes: nodes.map(|nodes| ctx.net.names(&nodes)),
+            window: window?,
+            any_node: false,
+        })
     }
-}
 
-/// Returns the number of blocks to allow time for, if `condition` is one that a step without a window waits for.
-/// Any other condition is checked once.
-fn awaited_blocks(ctx: &StepContext<'_>, condition: &Condition) -> Option<u64> {
-    match condition {
-        Condition::Progress { blocks } | Condition::Finality(Finality::Advances(blocks)) => Some(*blocks),
-        Condition::Height(Bounds {
-            at_least: Some(height),
-            at_most: None,
-        }) => Some(ctx.blocks_up_to(*height)),
-        Condition::Log(_) => Some(0),
-        Condition::Series(tested) if tested.builtin()?.is_participation() && tested.upper_bound().is_none() => {
-            // The validators take turns to propose.
-            let turns = match tested.builtin()? {
-                BuiltinSeries::Proposed => ctx.plan.network.nodes.len() as u64,
-                _ => 1,
-            };
-            Some((tested.lower_bound()? as u64).saturating_mul(turns).min(1_000_000))
-        }
-        _ => None,
+    /// Builds an expectation that waits for an event of the network. Validates `within` even if `condition` is `None`.
+    pub(crate) fn on_event(&mut self, condition: Option<Condition>) -> Option<Action> {
+        let within = self
+            .ctx
+            .timeout_or_default(self.timeline, &self.window.within, 0, self.out)?;
+        Some(Action::Expect(Expect::of_network(condition?, Window::Within(within))))
     }
 }
 

@@ -1,23 +1,84 @@
 //! Validates jailing for downtime, and unjailing.
 
-use trialnet_model::Action;
+use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
+use trialnet_model::{Action, Ms};
 
+use super::MembershipTable;
 use crate::diag::Span;
 use crate::fault_type::FaultType;
-use crate::raw::{self, At, Selectors};
+use crate::raw::{At, Selectors, tables};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
 use crate::validate::steps::select::{Selectable, require_up, select, select_recipients};
 use crate::validate::steps::timeline::Timeline;
 
+tables! {
+    /// Unjails validators, which must be online again, and waits until they have their voting power.
+    UnjailTable "`unjail`" = "nodes" {
+        /// The validators. An earlier `validators = { jailed = … }` must have waited until the chain jailed them.
+        nodes: Selectors = required,
+        /// Timeout for all of them together. Default: `timeouts.start`.
+        within: Ms,
+    }
+}
+
+register_step! {
+    /// Unjails validators. The same as `validators = { unjail = … }`.
+    "unjail": UnjailTable => validate_unjail,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: Some(need::KEYS),
+    },
+    &[
+        ("", r#"
+[network]
+chain = "cosmos-sdk"
+validators = 4
+genesis.set."app_state.slashing.params.signed_blocks_window" = "10"
+
+[[steps]]
+stop = "validator-3"
+
+[[steps]]
+validators = { jailed = "validator-3" }
+
+[[steps]]
+heal = "all"
+
+[[steps]]
+expect.recovery = {}
+
+[[steps]]
+unjail = "validator-3"
+"#),
+    ],
+}
+
+fn validate_unjail(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    unjail: &At<UnjailTable>,
+    out: &mut Reporter<'_>,
+) -> Option<Action> {
+    let membership = MembershipTable {
+        within: unjail.within.clone(),
+        ..MembershipTable::default()
+    };
+    validate_jail(ctx, timeline, &membership, unjail.nodes.as_ref()?, true, out)
+}
+
 /// Validates the `jailed` or the `unjail` key of a `validators` step.
 pub(super) fn validate_jail(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    membership: &raw::Membership,
+    membership: &MembershipTable,
     selectors: &At<Selectors>,
     unjail: bool,
     out: &mut Reporter<'_>,

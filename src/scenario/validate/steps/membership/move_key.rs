@@ -6,8 +6,9 @@ use trialnet_model::plan::upgrade::{Gate, KeyMove, OnFailure, Settings, Strategy
 use trialnet_model::{Action, Keys, Ms, Step};
 
 use super::jail::require_not_jailed;
+use super::{MembershipTable, MoveKeyTable};
 use crate::diag::Span;
-use crate::raw::{self, At};
+use crate::raw::At;
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
@@ -20,8 +21,8 @@ use crate::validate::steps::upgrade::{
 pub(super) fn validate_move_key(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    membership: &raw::Membership,
-    key: &At<raw::MoveKey>,
+    membership: &MembershipTable,
+    key: &At<MoveKeyTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     let from_at = key.from.as_ref()?;

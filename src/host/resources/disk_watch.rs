@@ -25,7 +25,7 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 const NO_SPACE: &[u8] = b"o space left on device";
 
 /// Watches the file system of a directory until it is dropped, and reports at most once that it is full.
-pub(crate) struct DiskWatch {
+pub struct DiskWatch {
     directory: PathBuf,
     /// The latest measurement that has found little room, and its time.
     scarcity: Mutex<Option<(Capacity, Instant)>>,
@@ -36,7 +36,11 @@ pub(crate) struct DiskWatch {
 type OnFull = Box<dyn FnOnce(InfraError) + Send>;
 
 impl DiskWatch {
-    pub(crate) fn start(directory: &Path, on_full: impl FnOnce(InfraError) + Send + 'static) -> io::Result<Arc<Self>> {
+    /// Starts watching `directory`.
+    ///
+    /// # Errors
+    /// If the thread that watches cannot be started.
+    pub fn start(directory: &Path, on_full: impl FnOnce(InfraError) + Send + 'static) -> io::Result<Arc<Self>> {
         let watch = Arc::new(Self::new(directory, Box::new(on_full)));
         watch.measure();
         let weak = Arc::downgrade(&watch);
@@ -72,7 +76,7 @@ impl DiskWatch {
     }
 
     /// Reports the error of one of trialnet's own writes to the file system, if it means that no space is left.
-    pub(crate) fn on_write_error(&self, error: &io::Error) {
+    pub fn on_write_error(&self, error: &io::Error) {
         if let Some(full) = check_write_error(&self.directory, error) {
             self.report(full);
         }
@@ -94,7 +98,7 @@ fn measure_periodically(watch: &Weak<DiskWatch>) {
 }
 
 /// Searches the output of a process for ENOSPC, while its file system has little room.
-pub(crate) struct NoSpaceSearch {
+pub struct NoSpaceSearch {
     watch: Arc<DiskWatch>,
     node: String,
     /// The end of the output so far, which may be the beginning of the message.
@@ -102,7 +106,9 @@ pub(crate) struct NoSpaceSearch {
 }
 
 impl NoSpaceSearch {
-    pub(crate) fn new(watch: Arc<DiskWatch>, node: &str) -> Self {
+    /// Starts a search in the output of `node`.
+    #[must_use]
+    pub fn new(watch: Arc<DiskWatch>, node: &str) -> Self {
         Self {
             watch,
             node: node.to_owned(),
@@ -111,7 +117,7 @@ impl NoSpaceSearch {
     }
 
     /// Searches the next bytes, which have arrived at the time `now`.
-    pub(crate) fn feed(&mut self, bytes: &[u8], now: Instant) {
+    pub fn feed(&mut self, bytes: &[u8], now: Instant) {
         let scarcity = *lock(&self.watch.scarcity);
         let Some((capacity, _)) = scarcity.filter(|(_, at)| now.duration_since(*at) <= REPORT_DELAY) else {
             return;

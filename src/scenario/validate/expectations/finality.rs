@@ -1,18 +1,81 @@
-//! Validates `expect.finality`, and the time limits of a chain that finalizes its blocks by epoch.
+//! The `finality` expectation, and the time limits of a chain that finalizes its blocks by epoch.
 
-use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::effects::finality_depth;
 use trialnet_model::record::load::FINALITY_BLOCKS;
-use trialnet_model::{Condition, Expect, Finality, Invariant, Invariants, Ms, Plan};
 
-use super::window::expect_on_nodes;
+use super::prelude::*;
 use crate::diag::Span;
-use crate::raw::{self, At, OptionalKey as _, WindowKeys};
-use crate::validate::phase_results::CheckedNetwork;
+use crate::raw::Advances;
 use crate::validate::reporter::Reporter;
-use crate::validate::steps::context::StepContext;
-use crate::validate::steps::timeline::Timeline;
+
+tables! {
+    /// Checks whether nodes finalize blocks that are built after the step begins. Requires `consensus = "gasper"`, and
+    /// either `advances`, or `stalls` with `for`. `within` and `for` must be at least three epochs; by default, the
+    /// step waits for at least 12. Without `nodes`, `stalls` checks all nodes.
+    ExpectFinality "`finality`" = "advances" {
+        /// Number of new blocks that each node must finalize; `true` means 1. The same as `at_least`.
+        advances: Advances,
+        /// If true, no node may finalize a new block. The same as `at_most = 0`.
+        stalls: bool,
+    }
+}
+
+const GRAMMAR: Grammar = Grammar {
+    nodes: Applies,
+    tests: Tests::Count,
+    same: Meaningless("nodes finalize a block at different times; the invariants compare the blocks"),
+    statistic: Meaningless("a whole epoch is finalized at once, so only the number of new blocks says anything"),
+    of: Part::READ_DURING_STEP,
+    within: Applies,
+    r#for: Applies,
+    never: Meaningless("the blocks after a fault would be finalized too; write `stalls = true` with `for`"),
+};
+
+const EXAMPLES: &[(&str, &str)] = &[(
+    "",
+    r#"
+[network]
+chain = "ethereum"
+validators = 4
+
+[[steps]]
+expect.finality = { advances = true, within = "4m" }
+"#,
+)];
+
+inventory::submit!(ExpectationType::new::<ExpectFinality>(GRAMMAR, EXAMPLES));
+
+impl ExpectationTable for ExpectFinality {
+    fn lower(&self, step: &mut ExpectStep<'_, '_>) -> Option<Action> {
+        require_epoch(step.ctx.net, &step.span, step.out)?;
+        let advances = self.advances.as_ref().map(|advances| advances.with(advances.value.0));
+        step.use_as_minimum(advances.as_ref())?;
+        let keys = &step.predicate;
+        let least = keys.at_least.as_ref().and_then(|least| least.as_u64());
+        let most = keys
+            .at_most
+            .as_ref()
+            .or(keys.equals.as_ref())
+            .and_then(|most| most.as_u64());
+        let stalls = self.stalls.value().or(most.map(|most| most == 0));
+        let (finality, time) = match (least, stalls, &step.window.within, &step.window.r#for) {
+            (Some(blocks @ 1..), None, within, None) => (Finality::Advances(blocks), within.as_ref()),
+            (None, Some(true), None, Some(duration)) if most <= Some(0) => (Finality::Stalls, Some(duration)),
+            _ if step.ctx.has_parse_error => return None,
+            _ => {
+                let message = "`finality` requires either `advances`, or `stalls = true` with `for`";
+                let help = "write `{ advances = true, within = \"3m\" }` or `{ stalls = true, for = \"1m\" }`";
+                return step
+                    .out
+                    .reject(code::WINDOW, &step.span, message, "invalid combination of keys", help);
+            }
+        };
+        let is_valid = time.is_none_or(|time| finality_duration(step.ctx.net, time, step.out).is_some());
+        let condition = is_valid.then_some(Condition::Finality(finality));
+        step.on_nodes(condition, least).map(Action::Expect)
+    }
+}
 
 /// The default number of epochs to wait for finality. With little more than two thirds of the stake online, a few late
 /// votes are enough for an epoch not to count.
@@ -42,34 +105,6 @@ pub(crate) fn validate_max_finality_stall(
             .and_then(|limit| finality_duration(net, limit, out))
             .or(finality_timeout(net))
     }
-}
-
-pub(super) fn expect_finality(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    raw: &At<raw::ExpectFinality>,
-    out: &mut Reporter<'_>,
-) -> Option<Expect> {
-    require_epoch(ctx.net, &raw.key, out)?;
-    let blocks = raw.advances.as_ref().map(|advances| advances.value.0);
-    let (finality, time) = match (blocks, raw.stalls.value(), &raw.within, &raw.r#for) {
-        (Some(blocks @ 1..), None, within, None) => (Finality::Advances(blocks), within.as_ref()),
-        (None, Some(true), None, Some(duration)) => (Finality::Stalls, Some(duration)),
-        _ if ctx.has_parse_error => return None,
-        _ => {
-            let message = "`finality` requires either `advances`, or `stalls = true` with `for`";
-            let help = "write `{ advances = true, within = \"3m\" }` or `{ stalls = true, for = \"1m\" }`";
-            return out.reject(code::WINDOW, &raw.key, message, "invalid combination of keys", help);
-        }
-    };
-    let is_valid = time.is_none_or(|time| finality_duration(ctx.net, time, out).is_some());
-    let condition = is_valid.then_some(Condition::Finality(finality));
-    let window = WindowKeys {
-        within: raw.within.clone(),
-        r#for: raw.r#for.clone(),
-        ..WindowKeys::default()
-    };
-    expect_on_nodes(ctx, timeline, condition, &raw.nodes, &window, out)
 }
 
 /// Returns `time` if a healthy chain finalizes a new block within it. A shorter time proves nothing.

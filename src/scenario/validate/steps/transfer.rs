@@ -1,17 +1,30 @@
-//! Validates transfers between networks, and the expectations on their packets.
+//! The `transfer` of a `tx` step, which sends tokens to another network.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::plan::ibc::{PacketState, Transfer};
-use trialnet_model::{Condition, Ms, TxBody};
+use trialnet_model::plan::ibc::Transfer;
+use trialnet_model::{Ms, TxBody};
 
-use crate::raw::{self, At, OptionalKey as _};
+use crate::raw::{At, tables};
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
-use crate::validate::steps::references::{RefKind, resolve_or_latest};
+
+tables! {
+    /// A transfer over the first open IBC channel to another network.
+    TransferTable "`transfer`" {
+        /// The account of this network that sends the tokens and pays the fee.
+        from: String = required,
+        /// The account that receives, as "NETWORK/ACCOUNT".
+        to: String = required,
+        /// The tokens, such as "100coin". To send vouchers back, put their network first: "40hub/coin".
+        amount: String = required,
+        /// How long the packet can be received. Default: "1h".
+        timeout: Ms,
+    }
+}
 
 pub(crate) fn validate_transfer(
     ctx: &StepContext<'_>,
-    raw: &At<raw::Transfer>,
+    raw: &At<TransferTable>,
     out: &mut Reporter<'_>,
 ) -> Option<TxBody> {
     let networks = &ctx.net.networks;
@@ -57,26 +70,4 @@ pub(crate) fn validate_transfer(
         denom: denom.to_owned(),
         timeout: timeout?,
     }))
-}
-
-pub(super) fn packet_condition(
-    ctx: &StepContext<'_>,
-    raw: &raw::ExpectPacket,
-    out: &mut Reporter<'_>,
-) -> Option<Condition> {
-    let of = resolve_or_latest(ctx, &raw.of, RefKind::Tx, out)?;
-    if ctx.plan.transfers().all(|(id, _)| id != of.value) && !ctx.may_have_rejected(&["tx"]) {
-        let help = "use `expect.tx`, or send the tokens with `tx.transfer`";
-        return out.reject(
-            code::TX,
-            &of.at,
-            format!("`{of}` is not a transfer"),
-            "has no packet",
-            help,
-        );
-    }
-    Some(Condition::Packet {
-        of: of.value.clone(),
-        state: raw.state.value().unwrap_or(PacketState::Acknowledged),
-    })
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 
 use super::is_executable;
-use crate::process::process_table::descendants;
+use crate::process_table::descendants;
 
 /// Returns the SHA-256 checksums of the programs of the process `root` and its descendants. An executable file among
 /// the arguments counts too, because an interpreter or a loader runs it. Empty on a system without `/proc`.

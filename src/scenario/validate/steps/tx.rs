@@ -1,25 +1,23 @@
-//! Validates transactions: `tx` steps, load, and Ethereum contract deployments and calls.
+//! The `tx` step.
 
 use trialnet_chain::accounts::GENESIS_ALLOC;
 use trialnet_chain::network::NETWORK_ID;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
-use trialnet_model::plan::inputs::OperationKind;
-use trialnet_model::series::round_to_digits;
-use trialnet_model::{Action, Call, Condition, Load, Messages, Step, Tx, TxBody};
+use trialnet_model::{Action, Call, Condition, Messages, Step, Tx, TxBody};
 use trialnet_template::{PLACEHOLDER, Templates};
 
 use super::context::StepContext;
-use super::generated::{DEFAULT_GENERATED_RATE, is_generated, validate_generation};
 use super::membership::jail::require_not_jailed;
 use super::messages::{require_key, validate_messages};
 use super::references::{RefKind, resolve_ref};
-use super::select::{require_running, resolve_node, select_recipients};
+use super::select::{resolve_node, select_recipient};
 use super::timeline::Timeline;
-use crate::diag::{Problem, Span, nearest};
-use crate::raw::OptionalKey as _;
-use crate::raw::{self, At, PresentKeys};
+use super::transfer::TransferTable;
+use crate::diag::{Span, nearest};
+use crate::raw::{At, OptionalKey as _, PresentKeys, tables};
+use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::needs::{forbid_defined, reject_missing_query, require_of_network};
 use crate::validate::network::overrides::accounts::{check_amount, find_address_error, has_balances};
 use crate::validate::phase_results::CheckedNetwork;
@@ -27,224 +25,117 @@ use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
 use crate::validate::values::MAX_POWER;
 
+tables! {
+    /// Sends one transaction: `value`, `amount`, `power`, `code`, `call`, `message` or `transfer`. Later templates read
+    /// its result as `steps.ID`.
+    TxTable "`tx`" = "value" {
+        /// A `key=value` transaction for the chain's built-in key-value application.
+        value: String,
+        /// Sends tokens, such as "500stake" or "1ether". Requires `to`.
+        amount: String,
+        /// The recipient of `amount`: the name of an account or a node, or the template of an address.
+        to: String,
+        /// Changes a validator's voting power.
+        power: TxPowerTable,
+        /// Deploys an Ethereum contract: its creation bytecode, as hex with a `0x` prefix.
+        code: String,
+        /// Calls a contract: the ID of the `tx` step that deployed it.
+        call: String,
+        /// Call data for `call`, as hex with a `0x` prefix. Default: empty.
+        input: String,
+        /// Cosmos SDK: a message of any module, as a table with the key `@type`; a list of messages; or the JSON text
+        /// of either. Strings are templates, `{ file = "./PATH" }` stands for a file's bytes, and the field for the
+        /// signer may be omitted. Requires `from`.
+        message: serde_json::Value,
+        /// Cosmos SDK: sends tokens to another network over IBC.
+        transfer: TransferTable,
+        /// The account in `network.accounts`, or the node whose operator, signs `message`, `amount`, `code` or `call`
+        /// and pays the fee. Default, except for `message`: a funded account of this step.
+        from: String,
+        /// Expects the chain to reject the transaction with an error that contains this text, such as "insufficient
+        /// funds". The step then waits for the result.
+        fails: String,
+        /// The node that receives the transaction. Default: the first started node without an active fault.
+        node: String,
+    }
+
+    /// Changes a validator's voting power.
+    TxPowerTable "`power`" {
+        /// Name of the validator's node.
+        validator: String = required,
+        /// New voting power. 0 removes the validator.
+        to: u64 = required,
+    }
+}
+
+register_step! {
+    /// Sends one transaction.
+    "tx": TxTable => validate_tx,
+    StepTraits {
+        has_default_id: true,
+        can_run_in_background: false,
+        on_failure: OnFailure::EndsRun,
+        selects_targets: true,
+        need: None,
+    },
+    &[
+        ("", r#"
+[[steps]]
+tx = { value = "hello=world" }
+"#),
+        ("amount", r#"
+[network]
+chain = "cosmos-sdk"
+validators = 4
+accounts = { alice = "1000stake", bob = "1000stake" }
+
+[[steps]]
+tx = { from = "alice", to = "bob", amount = "5stake" }
+"#),
+        ("message", r#"
+[network]
+chain = "cosmos-sdk"
+validators = 4
+
+[[steps]]
+tx.from = "validator-0"
+tx.message."@type" = "/cosmos.distribution.v1beta1.MsgFundCommunityPool"
+tx.message.amount = [{ denom = "stake", amount = "5" }]
+"#),
+        ("power", r#"
+[[steps]]
+tx.power = { validator = "validator-0", to = 12 }
+"#),
+        ("transfer", r#"
+[networks.hub]
+chain = "cosmos-sdk"
+accounts.alice = "1000stake"
+validators = 1
+
+[networks.zone]
+chain = "cosmos-sdk"
+accounts.bob = "1000stake"
+validators = 1
+
+[services.relayer]
+extends = "hermes"
+binary = "hermes"
+connects = ["hub", "zone"]
+
+[[steps]]
+network = "hub"
+tx.transfer = { from = "alice", to = "zone/bob", amount = "100stake" }
+"#),
+    ],
+}
+
 /// Maximum size of Ethereum init code (EIP-3860), in bytes.
 const MAX_CODE_BYTES: usize = 49_152;
-/// The most stages of a ramp.
-const MAX_STAGES: u32 = 100;
-/// The shortest stage of a ramp, in block times.
-const MIN_STAGE_BLOCKS: u64 = 10;
 
-pub(super) fn validate_load(
+fn validate_tx(
     ctx: &StepContext<'_>,
     timeline: &mut Timeline,
-    raw: &At<raw::Load>,
-    out: &mut Reporter<'_>,
-) -> Option<Action> {
-    require_load(ctx.net, &raw.common, &ctx.key, out)?;
-    let duration = out.positive_duration(&raw.r#for);
-    let rates = validate_rates(&raw.common, &ctx.key, out);
-    let stages = rates.as_ref().map_or(1, Vec::len) as u64;
-    ctx.advance_time(timeline, duration.unwrap_or_default() * stages);
-    if stages > 1 {
-        check_ramp(ctx, raw, out)?;
-    }
-    check_call_input(raw.input.as_ref(), &raw.present, out)?;
-    let call = match (&raw.call, &raw.common.size) {
-        (Some(call), Some(size)) => {
-            let message = "`size` cannot be combined with `call`: the size of a call is that of its `input`";
-            let problem = out.report(code::TX, &size.key, message, "no effect", "remove `size`");
-            problem.add_related(&call.key, "call set here");
-            return None;
-        }
-        (Some(call), None) if is_generated(&raw.common) => {
-            let message = "a generated load chooses its own transactions";
-            return out.reject(code::NO_EFFECT, &call.key, message, "no effect", "remove `call`");
-        }
-        (Some(call), None) if raw.common.checked.value() == Some(true) => {
-            let message = "a checked load sends transfers, because the effect of a call is unknown";
-            return out.reject(
-                code::TX,
-                &call.key,
-                message,
-                "cannot be checked",
-                "remove `call` or `checked`",
-            );
-        }
-        (Some(call), None) => Some(validate_contract_call(ctx, call, raw.input.as_ref(), out)?),
-        (None, _) => None,
-    };
-    let load = validate_common_load(ctx, timeline, &raw.common, rates, &ctx.key, out)?;
-    Some(Action::Load(Load {
-        id: ctx.id.clone(),
-        duration: Some(duration? * stages),
-        size: call.as_ref().map_or(load.size, |call| call.input.len() / 2),
-        call,
-        ..load
-    }))
-}
-
-/// Validates the top-level `[load]`, against the network's initial state.
-pub(super) fn validate_steady_load(
-    ctx: &StepContext<'_>,
-    timeline: &Timeline,
-    raw: &At<raw::SteadyLoad>,
-    out: &mut Reporter<'_>,
-) -> Option<Load> {
-    require_load(ctx.net, raw, &raw.key, out)?;
-    if let Some(rate) = raw
-        .rate
-        .as_ref()
-        .filter(|rate| matches!(rate.value, raw::Rate::Ramp(_)))
-    {
-        let help = "use a step: `load = { rate = { from = 10, to = 100 }, for = \"10s\" }`";
-        let message = "`[load]` lasts as long as the steps, so it cannot be a ramp";
-        return out.reject(code::TX, &rate.at, message, "has no stages", help);
-    }
-    validate_common_load(ctx, timeline, raw, validate_rates(raw, &raw.key, out), &raw.key, out)
-}
-
-/// Returns the rate of each stage of a load. Only a ramp has more than one.
-fn validate_rates(load: &raw::SteadyLoad, key: &Span, out: &mut Reporter<'_>) -> Option<Vec<f64>> {
-    let rate = load.rate.as_ref();
-    if !load.present.has("rate") {
-        if is_generated(load) {
-            return Some(vec![DEFAULT_GENERATED_RATE]);
-        }
-        // The key may be misspelled.
-        if out.has_parse_error_in(&(key.start..usize::MAX)) {
-            return None;
-        }
-        let help = "add `rate`, the transactions per second, or `generate = true`";
-        return out.reject(
-            code::MISSING_KEY,
-            key,
-            "missing key `rate` in `load`",
-            "`rate` is missing",
-            help,
-        );
-    }
-    let mut check = |name: &str, rate: &At<f64>| {
-        if rate.value > 0.0 && rate.value <= 1_000_000.0 {
-            return Some(rate.value);
-        }
-        let message =
-            format!("`{name}` must be greater than 0 and at most 1000000 transactions per second, found {rate}");
-        out.push(Problem::new(code::OUT_OF_RANGE, &rate.at, message).label("out of range"));
-        None
-    };
-    let rate = rate?;
-    let ramp = match &rate.value {
-        raw::Rate::Constant(constant) => return Some(vec![check("rate", &rate.with(*constant))?]),
-        raw::Rate::Ramp(ramp) => ramp,
-    };
-    let (from, to) = (check("from", ramp.from.as_ref()?)?, check("to", ramp.to.as_ref()?)?);
-    let step = ramp.step.as_ref().map_or(Some(from), |step| check("step", step))?;
-    let rising = (0..=MAX_STAGES).map(|stage| round_to_digits(from + step * f64::from(stage), 10));
-    let rates: Vec<f64> = rising.take_while(|rate| *rate < to).chain([to]).collect();
-    if !(2..=MAX_STAGES as usize).contains(&rates.len()) {
-        let message = format!("a ramp must have from 2 to {MAX_STAGES} stages");
-        let help = "make `to` greater than `from`, and choose a `step` that fits between them";
-        return out.reject(code::OUT_OF_RANGE, &rate.at, message, "out of range", help);
-    }
-    Some(rates)
-}
-
-/// Checks that the committed rate of each stage of a ramp can be measured.
-fn check_ramp(ctx: &StepContext<'_>, raw: &raw::Load, out: &mut Reporter<'_>) -> Option<()> {
-    require_block_txs(ctx, &raw.common.rate.as_ref()?.at, out)?;
-    if let Some(checked) = raw.common.checked.as_ref().filter(|checked| checked.value) {
-        let message = "the clients of a checked load wait for each response, so it cannot be a ramp";
-        return out.reject(code::TX, &checked.key, message, "measures no rate", "remove `checked`");
-    }
-    let (duration, least) = (raw.r#for.as_ref()?, ctx.plan.network.block_time * MIN_STAGE_BLOCKS);
-    if duration.value < least {
-        let message = format!("{duration} is too short to measure a stage of a ramp");
-        let label = format!("less than {MIN_STAGE_BLOCKS} block times");
-        return out.reject(
-            code::BOUNDS,
-            &duration.at,
-            message,
-            &label,
-            format!("set `for` to at least {least}"),
-        );
-    }
-    Some(())
-}
-
-/// Rejects the key at `span` unless trialnet can count the transactions in each block.
-pub(super) fn require_block_txs(ctx: &StepContext<'_>, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    if ctx.plan.network.queries().is_none_or(Queries::can_list_txs) {
-        return Some(());
-    }
-    let message = "the chain definition does not say how to list a block's transactions";
-    out.reject(
-        code::UNSUPPORTED,
-        span,
-        message,
-        "needs that list",
-        "add `txs` to `block` in `[queries]`",
-    )
-}
-
-/// Validates the keys that `[load]` and `load` steps share. The returned load has no duration; a step sets its own.
-fn validate_common_load(
-    ctx: &StepContext<'_>,
-    timeline: &Timeline,
-    raw: &raw::SteadyLoad,
-    rates: Option<Vec<f64>>,
-    key: &Span,
-    out: &mut Reporter<'_>,
-) -> Option<Load> {
-    let size = out.number_or(&raw.size, "size", 32..=65_536, 64);
-    let nodes = select_recipients(ctx, timeline, raw.nodes.as_ref(), key, out)?;
-    let checked = raw.checked.as_ref().filter(|checked| checked.value);
-    if let Some(checked) = checked
-        && ctx.net.chain?.workload(&ctx.plan.network).is_none()
-    {
-        let help =
-            "remove `checked`; a chain definition needs the query `read_key`, and either `tx` or `send_tx.commits`";
-        return out.reject_on_chain(
-            &checked.key,
-            "trialnet can read neither keys nor balances from this chain",
-            help,
-        );
-    }
-    let service = match &raw.service {
-        Some(service) => {
-            // The clients of a checked or a generated load must know which node has answered.
-            let generated = raw
-                .generate
-                .key_span()
-                .or(raw.replay.key_span())
-                .filter(|_| is_generated(raw));
-            let conflicts = [raw.nodes.key_span(), checked.map(|checked| &checked.key), generated];
-            Some(super::kube_service::validate_kube_service(
-                ctx.net, service, &conflicts, out,
-            )?)
-        }
-        None => None,
-    };
-    Some(Load {
-        service,
-        checked: checked.is_some(),
-        generation: match is_generated(raw) {
-            true => Some(validate_generation(ctx, raw, key, out)?),
-            false => None,
-        },
-        id: Load::WHOLE_RUN_ID.to_owned(),
-        rate: *rates.as_ref()?.last()?,
-        ramp: rates.filter(|rates| rates.len() > 1).unwrap_or_default(),
-        duration: None,
-        size: usize::try_from(size?).ok()?,
-        call: None,
-        nodes: ctx.net.names(&nodes),
-    })
-}
-
-pub(super) fn validate_tx(
-    ctx: &StepContext<'_>,
-    timeline: &mut Timeline,
-    tx: &At<raw::Tx>,
+    tx: &At<TxTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     require_transactions(ctx.net, &ctx.key, out)?;
@@ -273,7 +164,7 @@ pub(super) fn validate_tx(
         [("transfer", _)] => tx
             .transfer
             .as_ref()
-            .and_then(|transfer| super::expect::ibc::validate_transfer(ctx, transfer, out)),
+            .and_then(|transfer| super::transfer::validate_transfer(ctx, transfer, out)),
         [_] => (tx.call.as_ref()).and_then(|call| validate_contract_call(ctx, call, input, out).map(TxBody::Call)),
         // An unknown key has been reported, and may be meant as the body.
         [] if ctx.has_parse_error => return None,
@@ -296,48 +187,12 @@ pub(super) fn validate_tx(
         Some(fails) => check_rejectable(ctx, tx, &fails.key, out).and(Some(validate_fails(fails, out)?)),
         None => None,
     };
-    let node = match &tx.node {
-        Some(name) => {
-            let node = resolve_node(ctx.net, name, out)?;
-            require_running(ctx, timeline, &[node].into(), &name.at, out)?;
-            node
-        }
-        None => *select_recipients(ctx, timeline, None, &ctx.key, out)?.first()?,
-    };
+    let node = select_recipient(ctx, timeline, tx.node.as_ref(), out)?;
     Some(Action::Tx(Tx {
         from: tx.from.value().filter(|_| !tx.present.has("message")),
         fails,
         ..Tx::new(&ctx.id, body?, ctx.net.name(node))
     }))
-}
-
-/// Returns the top-level `[load]` as a background step. It is the last step, so that the others keep the numbers that
-/// they have in the file.
-pub(super) fn plan_steady_load(
-    ctx: &StepContext<'_>,
-    at: &At<raw::SteadyLoad>,
-    load: Load,
-    out: &mut Reporter<'_>,
-) -> Option<Step> {
-    if let Some(step) = ctx.api_outage_step() {
-        let message = format!("`[load]` needs the API server to reach the nodes, but step {step} causes an API outage");
-        let help = "use `load` steps that finish before the outage";
-        return out.reject(code::API_OUTAGE, &at.key, message, "needs the API server", help);
-    }
-    Some(Step {
-        index: ctx.plan.steps.len(),
-        id: Some(load.id.clone()),
-        name: None,
-        when: None,
-        during: None,
-        change: None,
-        continue_on_failure: false,
-        background: true,
-        allow: Vec::new(),
-        fails_with: None,
-        line: out.line(&at.key),
-        action: Action::Load(load),
-    })
 }
 
 fn validate_tx_value(net: &CheckedNetwork, value: &At<String>, out: &mut Reporter<'_>) -> Option<TxBody> {
@@ -379,7 +234,7 @@ fn validate_tx_messages(
 }
 
 /// Validates `tx.amount` and `tx.to`.
-fn validate_payment(ctx: &StepContext<'_>, tx: &raw::Tx, out: &mut Reporter<'_>) -> Option<TxBody> {
+fn validate_payment(ctx: &StepContext<'_>, tx: &TxTable, out: &mut Reporter<'_>) -> Option<TxBody> {
     let amount = tx.amount.as_ref()?;
     if !has_balances(ctx.net) || !ctx.plan.network.queries().is_none_or(Queries::signs_ethereum_txs) {
         return out.reject_on_chain(&amount.key, "this chain has no account balances", "send a `value`");
@@ -415,7 +270,7 @@ fn account_names<'a>(ctx: &StepContext<'a>) -> impl Iterator<Item = &'a str> + C
 }
 
 /// Checks that `tx.from` applies to the transaction, and names an account whose key trialnet has.
-fn check_signer(ctx: &StepContext<'_>, tx: &raw::Tx, out: &mut Reporter<'_>) -> Option<()> {
+fn check_signer(ctx: &StepContext<'_>, tx: &TxTable, out: &mut Reporter<'_>) -> Option<()> {
     let Some(from) = &tx.from else { return Some(()) };
     if !tx.present.has_any(&["message", "amount", "code", "call"]) {
         let message = "`from` requires `message`, `amount`, `code` or `call`";
@@ -435,7 +290,7 @@ fn check_signer(ctx: &StepContext<'_>, tx: &raw::Tx, out: &mut Reporter<'_>) -> 
 }
 
 /// Validates the `fails` of a step, and returns its text.
-pub(super) fn validate_fails(fails: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
+pub(crate) fn validate_fails(fails: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
     if fails.trim().is_empty() {
         let help = "give a part of the error, so that no other failure passes";
         return out.reject(
@@ -450,7 +305,7 @@ pub(super) fn validate_fails(fails: &At<String>, out: &mut Reporter<'_>) -> Opti
 }
 
 /// Checks that trialnet can tell whether the chain rejects this transaction.
-fn check_rejectable(ctx: &StepContext<'_>, tx: &raw::Tx, key: &Span, out: &mut Reporter<'_>) -> Option<()> {
+fn check_rejectable(ctx: &StepContext<'_>, tx: &TxTable, key: &Span, out: &mut Reporter<'_>) -> Option<()> {
     if tx.present.has("power") {
         let message = "the quorum analysis relies on a change of voting power, so it cannot be meant to fail";
         return out.reject(code::TX, key, message, "not with `power`", "remove `fails`");
@@ -464,7 +319,7 @@ fn check_rejectable(ctx: &StepContext<'_>, tx: &raw::Tx, key: &Span, out: &mut R
 fn validate_tx_power(
     net: &CheckedNetwork,
     timeline: &mut Timeline,
-    power: &At<raw::TxPower>,
+    power: &At<TxPowerTable>,
     out: &mut Reporter<'_>,
 ) -> Option<TxBody> {
     require_of_network(net, need::KEYS, "a change of voting power", &power.key, out)?;
@@ -520,7 +375,7 @@ fn validate_tx_code(net: &CheckedNetwork, code: &At<String>, out: &mut Reporter<
 }
 
 /// Validates a contract call. Earlier steps must deploy the contract and wait for the deployment.
-fn validate_contract_call(
+pub(super) fn validate_contract_call(
     ctx: &StepContext<'_>,
     call: &At<String>,
     input: Option<&At<String>>,
@@ -562,7 +417,7 @@ fn validate_contract_call(
 }
 
 /// Reports an `input` without a `call`. `keys` are the keys of the enclosing table.
-fn check_call_input(input: Option<&At<String>>, keys: &PresentKeys, out: &mut Reporter<'_>) -> Option<()> {
+pub(super) fn check_call_input(input: Option<&At<String>>, keys: &PresentKeys, out: &mut Reporter<'_>) -> Option<()> {
     let Some(input) = input.filter(|_| !keys.has("call")) else {
         return Some(());
     };
@@ -609,17 +464,6 @@ fn hex_digits(text: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
     let message = format!("expected 1 to {MAX_CODE_BYTES} bytes in hexadecimal");
     let help = "write `0x` followed by two hex digits per byte";
     out.reject(code::TX, &text.at, message, "invalid hex data", help)
-}
-
-/// Like [`require_transactions`], except that the operations of a definition are sent as they are written.
-fn require_load(net: &CheckedNetwork, load: &raw::SteadyLoad, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
-    let definition = net.plan.network.definition.as_ref();
-    if is_generated(load)
-        && definition.is_some_and(|own| own.operations_of(OperationKind::Transaction).next().is_some())
-    {
-        return Some(());
-    }
-    require_transactions(net, span, out)
 }
 
 /// Rejects the key at `span` if trialnet cannot build transactions for the scenario's chain.

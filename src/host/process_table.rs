@@ -65,7 +65,9 @@ pub fn process_status(pid: u32) -> Option<ProcessStatus> {
 }
 
 /// The fields of `/proc/<pid>/stat` that trialnet uses.
-pub(crate) struct Stat {
+#[derive(Debug)]
+pub struct Stat {
+    /// Whether the process runs, is stopped or has exited.
     pub status: ProcessStatus,
     /// The PID of the parent process.
     pub parent: u32,
@@ -75,7 +77,7 @@ pub(crate) struct Stat {
 
 /// Reads the `stat` file of a PID or of `self`; `None` if the process has vanished or is unreadable.
 #[cfg(target_os = "linux")]
-pub(super) fn read_stat(process: impl Display) -> Option<Stat> {
+pub fn read_stat(process: impl Display) -> Option<Stat> {
     use procfs::FromRead as _;
     // `procfs::process::Process` would also open the directory, which doubles the descriptors that a scan opens.
     let stat = procfs::process::Stat::from_file(format!("/proc/{process}/stat")).ok()?;
@@ -89,17 +91,19 @@ pub(super) fn read_stat(process: impl Display) -> Option<Stat> {
     })
 }
 
+/// Returns `None`, because only Linux has that file.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn read_stat(_process: impl Display) -> Option<Stat> {
+pub fn read_stat(_process: impl Display) -> Option<Stat> {
     None
 }
 
 /// Lists all readable processes by PID, zombies included. Empty on a system without `/proc`.
-pub(crate) fn list_processes() -> impl Iterator<Item = (u32, Stat)> {
+pub fn list_processes() -> impl Iterator<Item = (u32, Stat)> {
     list_pids().filter_map(|pid| Some((pid, read_stat(pid)?)))
 }
 
-pub(crate) fn list_pids() -> impl Iterator<Item = u32> {
+/// Lists the PIDs of all processes. Empty on a system without `/proc`.
+pub fn list_pids() -> impl Iterator<Item = u32> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
@@ -187,7 +191,8 @@ fn node_of(pid: u32, run: &str) -> Option<String> {
 }
 
 /// Returns the node of `run` of which the process `pid` is a part, or in which it runs as a command.
-pub(crate) fn node_or_command_of(pid: u32, run: &str) -> Option<String> {
+#[must_use]
+pub fn node_or_command_of(pid: u32, run: &str) -> Option<String> {
     let environment = environment_in_run(pid, run)?;
     let node = variable(&environment, NODE_VARIABLE).or_else(|| variable(&environment, COMMAND_VARIABLE));
     node.map(str::to_owned)
@@ -195,7 +200,7 @@ pub(crate) fn node_or_command_of(pid: u32, run: &str) -> Option<String> {
 
 /// A live process that belongs to one of a run's nodes, as found in the process table.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Member {
+pub struct Member {
     /// The PID by which the process can be signalled.
     pub pid: u32,
     /// The ID of the process group that the process is in.
@@ -206,7 +211,8 @@ pub(crate) struct Member {
 
 /// Lists the live processes that are in one of the process `groups`, or whose environment names a node of the run.
 /// Empty on a system without `/proc`.
-pub(crate) fn members(run: &str, groups: &[u32]) -> Vec<Member> {
+#[must_use]
+pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
     let member = |pid| {
         let (group, node) = (group_of(pid)?, node_of(pid, run));
         // A zombie has no environment.
@@ -260,7 +266,8 @@ fn checked_pid(pid: u32) -> Option<Pid> {
 }
 
 /// Returns whether every thread of a process is stopped or has exited. Always `true` on a system without `/proc`.
-pub(crate) fn are_threads_stopped(pid: u32) -> bool {
+#[must_use]
+pub fn are_threads_stopped(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten()
@@ -271,7 +278,7 @@ pub(crate) fn are_threads_stopped(pid: u32) -> bool {
 }
 
 /// Returns the inode numbers of the sockets that a process has open; empty if the process has exited.
-pub(crate) fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
+pub fn socket_inodes(pid: u32) -> impl Iterator<Item = u32> {
     let entries = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten();
     entries.flatten().filter_map(|entry| {
         let target = std::fs::read_link(entry.path()).ok()?;

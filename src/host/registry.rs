@@ -14,8 +14,8 @@ use trialnet_model::env::STATE_DIR;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::files::confined::ConfinedDir;
 
-use crate::data::files::{self, ignore_not_found};
-use crate::process::process_table::{self, ProcessId};
+use crate::files::{self, ignore_not_found};
+use crate::process_table::{self, ProcessId};
 
 /// The name of the file that marks the parent of the nodes' home directories with the run ID. Trialnet never removes a
 /// directory without this file.
@@ -352,7 +352,10 @@ fn entry_path(state_dir: &Path, run: &str) -> PathBuf {
 }
 
 /// Creates the node homes directory and marks it with the run ID.
-pub(crate) fn create_homes(homes: &Path, run: &str) -> io::Result<()> {
+///
+/// # Errors
+/// The error of the OS.
+pub fn create_homes(homes: &Path, run: &str) -> io::Result<()> {
     std::fs::create_dir_all(homes)?;
     std::fs::write(homes.join(MARKER), run)
 }
@@ -400,16 +403,17 @@ pub fn clean_up(state_dir: Option<&Path>, run: &str, homes: Option<&Path>) -> Ve
 /// It is implemented by binding an abstract Unix socket name. That name is visible to all users in the network
 /// namespace, leaves no file, and is released when the process exits.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub struct Slot {
     /// The second octet N of the reserved range 127.N.0.0/16, from 1 to 126.
-    pub(crate) number: u8,
+    pub number: u8,
     #[cfg(target_os = "linux")]
     _hold: std::os::unix::net::UnixDatagram,
 }
 
 impl Slot {
     /// Reserves the first free range 127.N.0.0/16 whose N is not in `except`; `None` if none is free, or outside Linux.
-    pub(crate) fn take(except: &[u8]) -> Option<Self> {
+    #[must_use]
+    pub fn take(except: &[u8]) -> Option<Self> {
         (1..=126).filter(|number| !except.contains(number)).find_map(Self::hold)
     }
 

@@ -1,7 +1,7 @@
 //! Detects when this host runs out of disk space, inodes, file descriptors or memory. Without `/proc`, only file
 //! systems are checked.
 
-pub(crate) mod disk_watch;
+pub mod disk_watch;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -189,7 +189,8 @@ impl OomKills {
 }
 
 /// Returns how many processes the OOM killer has killed in this container, from cgroup v2 or v1; 0 if unknown.
-pub(crate) fn container_oom_kills() -> usize {
+#[must_use]
+pub fn container_oom_kills() -> usize {
     let read = |file| std::fs::read_to_string(format!("/sys/fs/cgroup/{file}")).ok();
     let mut texts = ["memory.events", "memory/memory.oom_control"]
         .into_iter()

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use trialnet_model::plan::binary::parse_version;
 use trialnet_model::sync::lock;
 
-use crate::process::process_table;
+use crate::process_table;
 
 /// The arguments that make a binary print its version. The flag comes first, because a program without subcommands
 /// might ignore a word and start.

@@ -1,0 +1,136 @@
+//! The `subscription` expectation.
+
+use serde_json::{Value, json};
+use trialnet_chain::RPC;
+use trialnet_model::record::load::MIN_BLOCKS;
+use trialnet_model::series::{Counter, Subscription};
+
+use super::prelude::*;
+use crate::validate::chain::query::find_port;
+use crate::validate::network::services::common_layout;
+use crate::validate::template::check_template;
+
+tables! {
+    /// Subscribes to each node over a WebSocket, and counts the events. By default, the step waits for one. Trialnet
+    /// subscribes again if it loses the connection.
+    ExpectSubscription "`subscription`" = "query" {
+        /// CometBFT: the events to subscribe to, such as "tm.event='NewBlockHeader'". A template.
+        query: String,
+        /// Instead of `query`: the JSON-RPC method that subscribes, such as "eth_subscribe".
+        request: String,
+        /// The parameters of `request`, such as ["newHeads"]. Strings are templates.
+        params: Value,
+        /// Name of the node's port. Default: "rpc".
+        port: String,
+        /// HTTP path of the WebSocket. Default: "/websocket" with `query`, and otherwise "/".
+        path: String,
+        /// If true, each block that a node commits while it is subscribed to must have an event within 3s. Requires
+        /// `for`, with at least five block times and 5s.
+        every_block: bool,
+    }
+}
+
+const EXAMPLES: &[(&str, &str)] = &[(
+    "",
+    r#"
+[network]
+chain = "cometbft"
+validators = 4
+
+[[steps]]
+expect.subscription.query = "tm.event='NewBlockHeader'"
+expect.subscription.every_block = true
+expect.subscription.for = "30s"
+"#,
+)];
+
+inventory::submit!(ExpectationType::new::<ExpectSubscription>(
+    Grammar::SERIES_OF_NODES,
+    EXAMPLES
+));
+
+impl ExpectationTable for ExpectSubscription {
+    fn lower(&self, step: &mut ExpectStep<'_, '_>) -> Option<Action> {
+        let call = self.validate_call(step)?;
+        let Some(every_block) = self.every_block.as_ref().filter(|every| every.value) else {
+            if step.has_any(&["equals", "at_most"]) && !step.has_window() {
+                let message = "a maximum of events has no meaning without a period";
+                let help = "add `for`, the time for which the events are counted";
+                return step.out.reject(code::BOUNDS, &step.span, message, "needs `for`", help);
+            }
+            if !step.has_any(&["equals", "at_least", "at_most", "same"]) {
+                step.predicate.at_least = Some(At::new(&step.span, 1.into()));
+            }
+            return step.on_series(Series::Counter(Counter::Events(call)));
+        };
+        let others = [
+            "equals",
+            "at_least",
+            "at_most",
+            "same",
+            "statistic",
+            "percentile",
+            "within",
+            "never",
+        ];
+        if let Some(&(key, at)) = step.present.among(&others).first() {
+            let message = format!("`{key}` has no meaning with `every_block`, which demands each block of a period");
+            let help = format!("use `every_block` with `for`, or `{key}` to count the events");
+            return step.out.reject(code::NO_EFFECT, at, message, "conflicting key", help);
+        }
+        let least = (step.ctx.plan.network.block_time * MIN_BLOCKS).max(MIN_DURATION);
+        if step.window.r#for.value() < Some(least) {
+            let message = "`every_block` needs a period in which a missing event can show";
+            let help = format!("use `for` with at least \"{least}\"");
+            return step
+                .out
+                .reject(code::BOUNDS, &every_block.key, message, "needs a longer `for`", help);
+        }
+        step.predicate.at_most = Some(every_block.with(0.into()));
+        step.set_statistic(Statistic::Last)?;
+        step.on_series(Series::Counter(Counter::MissedBlocks(call)))
+    }
+}
+
+/// The shortest `for` with `every_block`. It exceeds the time for which the engine waits for an event.
+const MIN_DURATION: Ms = Ms::secs(5);
+
+impl ExpectSubscription {
+    fn validate_call(&self, step: &mut ExpectStep<'_, '_>) -> Option<Subscription> {
+        let (method, params, path) = match (&self.query, &self.request, &self.params) {
+            (Some(query), None, None) => ("subscribe", query.with(json!([query.value])), "/websocket"),
+            (None, Some(method), params) => (method.as_str(), params.clone().unwrap_or(method.with(json!([]))), "/"),
+            _ if step.ctx.has_parse_error => return None,
+            _ => {
+                let message = "`subscription` requires either `query`, or `request` with its `params`";
+                let help = "write `query = \"tm.event='NewBlockHeader'\"`, or `request = \"eth_subscribe\"` and \
+                            `params = [\"newHeads\"]`";
+                return step
+                    .out
+                    .reject(code::QUERY, &step.span, message, "names no events", help);
+            }
+        };
+        check_template(
+            &params.at,
+            step.ctx.step_variables(None)?.render_json(&params),
+            step.out,
+        )?;
+        if let Some(path) = self
+            .path
+            .as_ref()
+            .filter(|path| !path.starts_with('/') || path.contains(' '))
+        {
+            let help = "write a path such as \"/websocket\"";
+            return step
+                .out
+                .reject(code::QUERY, &path.at, "invalid path", "not an HTTP path", help);
+        }
+        let port = self.port.clone().unwrap_or_else(|| At::new(&step.span, RPC.to_owned()));
+        Some(Subscription {
+            port: find_port(&port, &common_layout(step.ctx.net, step.nodes.as_ref())?, step.out)?,
+            path: self.path.value().unwrap_or_else(|| path.to_owned()),
+            method: method.to_owned(),
+            params: params.value,
+        })
+    }
+}
