@@ -71,6 +71,11 @@ async fn open(port: &Connection, subscription: &Subscription) -> Result<Events, 
         }
         match parse_event(&message) {
             Some(event) => events.early.insert(0, event),
+            // A confirmation is empty, or the ID of the subscription.
+            None if message["result"].as_object().is_some_and(|fields| !fields.is_empty()) => {
+                let detail = format!("`{}` returns a value, and subscribes to nothing", subscription.method);
+                return Err(RpcError::invalid_response(detail));
+            }
             None => return Ok(events),
         }
     }
@@ -183,6 +188,13 @@ mod tests {
             assert_eq!(events.next().await, Ok(Event { height }));
         }
         assert_eq!(events.next().await.unwrap_err().to_failure().0, RpcFailure::Broken);
+    }
+
+    #[tokio::test]
+    async fn a_call_that_returns_a_value_is_no_subscription() {
+        let status = json!({ "id": 1, "result": { "node_info": {} } });
+        let (_, detail) = subscribe(vec![status]).await.unwrap_err().to_failure();
+        assert!(detail.contains("subscribes to nothing"), "{detail}");
     }
 
     #[tokio::test]

@@ -98,7 +98,9 @@ const MIN_DURATION: Ms = Ms::secs(5);
 impl ExpectSubscription {
     fn validate_call(&self, step: &mut ExpectStep<'_, '_>) -> Option<Subscription> {
         let (method, params, path) = match (&self.query, &self.request, &self.params) {
-            (Some(query), None, None) => ("subscribe", query.with(json!([query.value])), "/websocket"),
+            (Some(query), None, None) if !query.trim().is_empty() => {
+                ("subscribe", query.with(json!([query.value])), "/websocket")
+            }
             (None, Some(method), params) => (method.as_str(), params.clone().unwrap_or(method.with(json!([]))), "/"),
             _ if step.ctx.has_parse_error => return None,
             _ => {
