@@ -449,7 +449,7 @@ impl Namespace for Kubernetes {
     fn check_objects<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let env = self.environment().await?;
-            env.user_objects.pin(change)?;
+            env.user_objects.pin(env, change).await?;
             env.user_objects.check(env, change).await
         })
     }

@@ -1,6 +1,5 @@
 //! Creates, changes and reads the user's own objects in a run's namespace: manifests, Helm releases and patches.
 
-mod chart_checksum;
 mod cluster_scoped;
 mod helm;
 mod post_renderer;
@@ -46,9 +45,9 @@ impl UserObjects {
     }
 
     /// Pins the chart of a change that a later step makes, so that the step deploys no edit from the meantime.
-    pub(crate) fn pin(&self, change: &Change) -> Result<(), InfraError> {
+    pub(crate) async fn pin(&self, env: &Environment, change: &Change) -> Result<(), InfraError> {
         match change {
-            Change::Release(release) => self.releases.pin_chart(release),
+            Change::Release(release) => Box::pin(self.releases.pin_chart(env, release)).await,
             Change::Apply(_) | Change::Patch { .. } => Ok(()),
         }
     }

@@ -52,6 +52,24 @@ impl Helm<'_> {
             .await
     }
 
+    /// Writes an archive of the release's local chart into the run's scratch directory, and returns its path.
+    pub(super) async fn archive_chart(self) -> Result<PathBuf, InfraError> {
+        let failure = "cannot archive the chart";
+        let dir = std::path::absolute(self.scratch()).and_then(tempfile::tempdir_in);
+        let dir = dir.context(InfraCode::RunDirectory, failure)?.keep();
+        let chart = &self.release.chart.reference;
+        if Path::new(chart).is_file() {
+            fs_err::copy(chart, dir.join("chart.tgz")).context(InfraCode::RunDirectory, failure)?;
+        } else {
+            let destination = format!("--destination={}", dir.display());
+            self.output(self.invoke(&["package", &destination, "--", chart]))
+                .await?;
+        }
+        // Helm names the archive after the chart and its version.
+        let entry = fs_err::read_dir(&dir).and_then(|mut entries| entries.next().ok_or(io::ErrorKind::NotFound)?);
+        Ok(entry.context(InfraCode::RunDirectory, failure)?.path())
+    }
+
     async fn run_upgrade(self, more: &[&str]) -> Result<String, InfraError> {
         // The CRDs in `crds/` would outlive the run.
         let fixed = ["upgrade", "--install", "--reset-values", "--skip-crds"];
@@ -104,10 +122,13 @@ impl Helm<'_> {
     /// Creates a directory of plugins that has the post-renderer, and the user's plugins, which may download the chart.
     async fn create_plugins(self) -> Result<tempfile::TempDir, InfraError> {
         let installed = self.output(self.invoke(&["env", "HELM_PLUGINS"])).await?;
-        // The reaper removes this directory if trialnet is killed.
-        let scratch = self.env.options.run_dir.join("homes").join(SCRATCH);
-        write_plugins(&scratch, std::env::split_paths(installed.trim()))
+        write_plugins(&self.scratch(), std::env::split_paths(installed.trim()))
             .context(InfraCode::RunDirectory, "cannot write trialnet's plugin for Helm")
+    }
+
+    /// Returns the directory for temporary files, which is removed with the run even if trialnet is killed.
+    fn scratch(self) -> PathBuf {
+        self.env.options.run_dir.join("homes").join(SCRATCH)
     }
 
     fn timeout(self) -> Ms {

@@ -4,6 +4,7 @@
 //! YAML of a chart, which is more than the chart's users ask of it.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use k8s_openapi::api::core::v1::Namespace;
@@ -15,7 +16,6 @@ use trialnet_model::kubernetes::objects::Release;
 use trialnet_model::kubernetes::yaml;
 use trialnet_model::sync::lock;
 
-use super::chart_checksum::checksum_chart;
 use super::cluster_scoped::{Names, Owner, explain_refusal};
 use super::helm::Helm;
 use super::post_renderer::split_documents;
@@ -27,8 +27,8 @@ use crate::run::Environment;
 pub(super) struct Releases {
     /// The owner of a release's cluster-scoped objects, by the name of each release in which a check has found any.
     owners: Mutex<BTreeMap<String, Owner>>,
-    /// The checksum of each local chart when it was pinned, by its path.
-    checksums: Mutex<BTreeMap<String, String>>,
+    /// The archive of each local chart, which Helm gets in its place, by the chart's path.
+    archives: Mutex<BTreeMap<String, PathBuf>>,
 }
 
 /// An object that a chart has rendered.
@@ -39,26 +39,27 @@ struct Rendered {
 }
 
 impl Releases {
-    /// Notes the content of the release's chart, which later steps must find unchanged.
-    pub(super) fn pin_chart(&self, release: &Release) -> Result<(), InfraError> {
-        if let Some(checksum) = checksum_chart(&release.chart.reference)? {
-            lock(&self.checksums).insert(release.chart.reference.clone(), checksum);
+    /// Archives the release's chart if it is local. Later steps deploy that archive, even if the chart has been edited.
+    pub(super) async fn pin_chart(&self, env: &Environment, release: &Release) -> Result<(), InfraError> {
+        if Path::new(&release.chart.reference).is_absolute() {
+            let owner = None;
+            let archive = Helm { env, release, owner }.archive_chart().await?;
+            lock(&self.archives).insert(release.chart.reference.clone(), archive);
         }
         Ok(())
     }
 
-    /// Installs or upgrades a release that has passed [`Self::check`].
-    ///
-    /// # Errors
-    /// `infra/helm`, also if the chart has been edited since it was pinned.
-    pub(super) async fn upgrade(&self, env: &Environment, release: &Release) -> Result<(), InfraError> {
-        let chart = &release.chart.reference;
-        let pinned = lock(&self.checksums).get(chart).cloned();
-        if pinned.is_some() && checksum_chart(chart)? != pinned {
-            let message = format!("the chart {chart} has been edited during the run");
-            let help = "run the scenario again; to test a change of the chart, name the new one in a `patch` step";
-            return Err(InfraError::new(InfraCode::Helm, message).with_help(help));
+    fn with_pinned_chart(&self, release: &Release) -> Release {
+        let mut release = release.clone();
+        if let Some(archive) = lock(&self.archives).get(&release.chart.reference) {
+            release.chart.reference = archive.display().to_string();
         }
+        release
+    }
+
+    /// Installs or upgrades a release that has passed [`Self::check`].
+    pub(super) async fn upgrade(&self, env: &Environment, release: &Release) -> Result<(), InfraError> {
+        let release = &self.with_pinned_chart(release);
         let owner = lock(&self.owners).get(&release.name).cloned();
         let owner = owner.as_ref();
         Helm { env, release, owner }.upgrade().await
@@ -67,7 +68,7 @@ impl Releases {
     /// Checks that the cluster knows the kinds of the release's objects, and that all of them will be removed with the
     /// run.
     pub(super) async fn check(&self, env: &Environment, kinds: &Kinds, release: &Release) -> Result<(), InfraError> {
-        let namespace = &env.scope.namespace;
+        let (namespace, release) = (&env.scope.namespace, &self.with_pinned_chart(release));
         let mut helm = Helm {
             env,
             release,

@@ -201,6 +201,8 @@ async fn a_release_gets_the_defaults_of_each_new_chart_and_keeps_the_scenarios_v
         expect("1.0.0 of-1.0.0 validator first"),
         "[[steps]]\npatch.chart_version = '2.0.0'\n[[steps]]\npatch.values.inline = 'second'\n".to_owned(),
         expect("2.0.0 of-2.0.0 validator second"),
+        // The run has read the chart before this edit.
+        "[[steps]]\nrun = { command = ['sh', '-c', 'echo \"default: edited\" > next/values.yaml'] }\n".to_owned(),
         "[[steps]]\npatch = { chart = './next', rollout = {}, within = '3m' }\n".to_owned(),
         expect("4.0.0 of-4.0.0 validator second"),
         PROGRESS.to_owned(),
