@@ -150,6 +150,14 @@ impl EngineHandle {
         receive(response)
     }
 
+    /// Waits, without a timeout, until `holds` returns `true`. Like [`Self::wait_for`], it starts now.
+    pub(crate) fn wait_for_condition<Holds>(&self, mut holds: Holds) -> impl Future<Output = ()> + use<Holds>
+    where
+        Holds: FnMut(&Judge) -> bool + Send + 'static,
+    {
+        self.wait_for(move |judge| holds(judge).then_some(()))
+    }
+
     /// Waits until `read` returns a value for the judge's state. Returns `None` if it has not done so once all records
     /// sent before the timeout are judged.
     pub(crate) async fn wait_within<T: Send + 'static>(
@@ -299,10 +307,12 @@ impl<'a> Dispatcher<'a> {
             None => format!("every node responds, but the quorum is at height {height}"),
             Some(failures) => format!("{failures}; the quorum is at height {height}"),
         };
-        match self.backlog.outage().filter(|_| self.backlog.state == State::Direct) {
-            Some(reason) => format!("{nodes}; the in-cluster observer is unreachable: {reason}"),
-            None => nodes,
+        if self.backlog.state == State::Direct
+            && let Some(reason) = self.backlog.outage()
+        {
+            return format!("{nodes}; the in-cluster observer is unreachable: {reason}");
         }
+        nodes
     }
 }
 

@@ -132,9 +132,12 @@ impl FaultController {
 
     /// Sets whether `nodes` are part of the network, after a controller has added or removed their pods.
     pub(crate) fn set_present(&self, nodes: &[NodeName], is_present: bool) {
-        self.update(|state| match is_present {
-            true => state.present.extend(nodes.iter().cloned()),
-            false => state.present.retain(|node| !nodes.contains(node)),
+        self.update(|state| {
+            if is_present {
+                state.present.extend(nodes.iter().cloned());
+            } else {
+                state.present.retain(|node| !nodes.contains(node));
+            }
         });
     }
 

@@ -62,7 +62,11 @@ pub(super) struct Backlog {
 impl Backlog {
     /// Returns why the connection to the in-cluster observer is down; `None` if it is up or has not been tried.
     pub(super) fn outage(&self) -> Option<&str> {
-        self.last_error.as_deref().filter(|_| !self.connected)
+        if self.connected {
+            None
+        } else {
+            self.last_error.as_deref()
+        }
     }
 }
 

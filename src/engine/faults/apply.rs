@@ -12,7 +12,7 @@ use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::misbehave;
 use trialnet_model::record::RpcFailure;
-use trialnet_model::record::process::{ExecutionState, NodeState};
+use trialnet_model::record::process::ExecutionState;
 use trialnet_model::sync::lock;
 use trialnet_model::{
     DRAIN_TIMEOUT, Disruption, KubeNodeAction, Ms, NodeName, PORT_FORWARD_TIMEOUT, Plan, ProcessAction, StopLimits,
@@ -61,7 +61,9 @@ impl Injector {
 
     /// Calls the backend to inject a new fault: to kill its targets, cut its links, and so on.
     pub(super) async fn apply(&self, fault: &ActiveFault, desired: &DesiredState) -> Result<(), InfraError> {
-        let (ops, targets, component) = (&self.prober.ops, &fault.targets, fault.fault.component.as_deref());
+        let ops = &self.prober.ops;
+        let targets = &fault.targets;
+        let component = fault.fault.component.as_deref();
         self.apply_shared(fault, targets, desired).await?;
         for disruption in fault.fault.disruptions() {
             match disruption {
@@ -178,7 +180,7 @@ impl Injector {
         nodes: &[NodeName],
         desired: &DesiredState,
     ) -> Result<(), InfraError> {
-        let (ops, rules) = (&self.prober.ops, &self.prober.rules);
+        let Prober { ops, rules, .. } = &*self.prober;
         if fault.impact.acts_on_links() {
             let links = desired.link_state();
             rules.begin_update(links.packets.clone());
@@ -190,8 +192,10 @@ impl Injector {
         }
         if fault.fault.stressor().is_some() {
             let stressors = ops.stressors()?;
-            let set = |node| stressors.set_stressors(node, &desired.node(node).stressors);
-            for_each(nodes, set).await?;
+            for_each(nodes, |node| {
+                stressors.set_stressors(node, &desired.node(node).stressors)
+            })
+            .await?;
         }
         for disruption in fault.fault.disruptions() {
             if let Disruption::DiskIo(_) = disruption {
@@ -230,13 +234,13 @@ impl Injector {
     /// Starts a node unless it is already running, and then pauses it if an active fault requires it to be paused.
     pub(super) async fn ensure_started(&self, node: &str, desired: &DesiredState) -> Result<(), InfraError> {
         let nodes = &self.prober.ops.nodes;
-        let is_up = |state: NodeState| {
+        let is_up = nodes.state(node).await.is_ok_and(|state| {
             state
                 .components
                 .iter()
                 .all(|component| component.run != ExecutionState::Gone)
-        };
-        if !nodes.state(node).await.is_ok_and(is_up) {
+        });
+        if !is_up {
             nodes.control(node, ProcessOp::Start).await?;
         }
         if desired.node(node).is_paused() {
@@ -335,7 +339,8 @@ impl FaultController {
         for node in desired.select(nodes, DesiredNode::is_running) {
             let behaviors = desired.node(&node).misbehaviors.iter();
             for behavior in behaviors.filter(|behavior| misbehave::name_in(behavior) != "crash") {
-                let (node, behavior) = (node.clone(), behavior.clone());
+                let node = node.clone();
+                let behavior = behavior.clone();
                 self.detach(|this| async move {
                     let send = || this.injector.set_misbehavior(&node, Some(&behavior));
                     let sent = poll_until(this.plan.timeouts.start, send).await;

@@ -161,15 +161,19 @@ impl<'a> ProbeChecks<'a> {
         ProbeCheck::Nodes(self.desired.select(&self.fault.remaining_targets(), matches), check)
     }
 
+    /// Like [`Self::on`], for the targets that should respond to RPC.
+    fn on_responding(&self, check: NodeCheck) -> ProbeCheck {
+        self.on(DesiredNode::responds, check)
+    }
+
     /// Like [`Self::on`], but derives the check of each target from its name.
     fn on_each(&self, matches: impl Fn(&DesiredNode) -> bool, check: impl Fn(&str) -> NodeCheck) -> Vec<ProbeCheck> {
-        let nodes = self
-            .desired
-            .select(&self.fault.remaining_targets(), matches)
-            .into_iter();
-        nodes
-            .map(|node| ProbeCheck::Nodes(vec![node.clone()], check(&node)))
-            .collect()
+        let mut checks = Vec::new();
+        for node in self.desired.select(&self.fault.remaining_targets(), matches) {
+            let check = check(&node);
+            checks.push(ProbeCheck::Nodes(vec![node], check));
+        }
+        checks
     }
 
     /// Returns the checks that `port` of each running target has its desired state, without the `reverted` fault.
@@ -184,7 +188,7 @@ impl<'a> ProbeChecks<'a> {
     }
 
     fn node_effect(&self, disruption: &Disruption, occasion: Occasion) -> Vec<ProbeCheck> {
-        let (fault, started) = (&self.fault.fault, &self.fault.started);
+        let ActiveFault { fault, started, .. } = self.fault;
         let is_injection = occasion == Occasion::Injection;
         vec![match disruption {
             Disruption::Process(ProcessAction::Kill | ProcessAction::Stop | ProcessAction::RemovePod(_)) => {
@@ -242,23 +246,30 @@ impl<'a> ProbeChecks<'a> {
     }
 
     fn node_revert(&self, disruption: &Disruption) -> Vec<ProbeCheck> {
-        let id = || self.fault.id().to_owned();
-        let up = |check| self.on(DesiredNode::responds, check);
-        let unstressed = || self.on(DesiredNode::has_containers, NodeCheck::Unstressed(id()));
+        let id = self.fault.id().to_owned();
         match disruption {
             // Nodes that Kubernetes restarts are not paused again; the pause's own recheck detects that.
-            _ if self.fault.auto_restarts => vec![up(NodeCheck::after_auto_restart(self.fault))],
-            Disruption::Process(ProcessAction::Pause) => vec![up(NodeCheck::Resumed), up(NodeCheck::Responds)],
-            Disruption::Stress { .. } => vec![unstressed(), up(NodeCheck::Responds)],
-            Disruption::Volume(VolumeCondition::Fill(_)) => vec![unstressed(), up(NodeCheck::Recovers)],
-            Disruption::Volume(VolumeCondition::ReadOnly) => {
-                let is_writable = |node: &DesiredNode| node.has_containers() && !node.read_only;
-                vec![
-                    self.on(is_writable, NodeCheck::ReadOnly(false)),
-                    up(NodeCheck::Recovers),
-                ]
-            }
-            Disruption::KubeNode(KubeNodeAction::Cordon) => vec![ProbeCheck::KubeNodes(id())],
+            _ if self.fault.auto_restarts => vec![self.on_responding(NodeCheck::after_auto_restart(self.fault))],
+            Disruption::Process(ProcessAction::Pause) => vec![
+                self.on_responding(NodeCheck::Resumed),
+                self.on_responding(NodeCheck::Responds),
+            ],
+            Disruption::Stress { .. } => vec![
+                self.on(DesiredNode::has_containers, NodeCheck::Unstressed(id)),
+                self.on_responding(NodeCheck::Responds),
+            ],
+            Disruption::Volume(VolumeCondition::Fill(_)) => vec![
+                self.on(DesiredNode::has_containers, NodeCheck::Unstressed(id)),
+                self.on_responding(NodeCheck::Recovers),
+            ],
+            Disruption::Volume(VolumeCondition::ReadOnly) => vec![
+                self.on(
+                    |node| node.has_containers() && !node.read_only,
+                    NodeCheck::ReadOnly(false),
+                ),
+                self.on_responding(NodeCheck::Recovers),
+            ],
+            Disruption::KubeNode(KubeNodeAction::Cordon) => vec![ProbeCheck::KubeNodes(id)],
             Disruption::Twin { .. } => vec![ProbeCheck::Nodes(
                 self.fault.fault.started_nodes(),
                 NodeCheck::Gone(None),
@@ -274,13 +285,16 @@ impl<'a> ProbeChecks<'a> {
             | Disruption::Misbehave { .. }
             | Disruption::Halt(_) => vec![
                 self.on(DesiredNode::is_paused, NodeCheck::Paused),
-                up(NodeCheck::Responds),
+                self.on_responding(NodeCheck::Responds),
             ],
             Disruption::DiskIo(disk) => {
-                let healed =
-                    |node: &str| NodeCheck::DiskHealed(disk.clone(), self.desired.node(node).disk_faults.clone());
-                let mut checks = self.on_each(DesiredNode::has_containers, healed);
-                checks.extend(disk.error.map(|_| up(NodeCheck::Recovers)));
+                let mut checks = self.on_each(DesiredNode::has_containers, |node| {
+                    NodeCheck::DiskHealed(disk.clone(), self.desired.node(node).disk_faults.clone())
+                });
+                // An I/O error may have made the node exit.
+                if disk.error.is_some() {
+                    checks.push(self.on_responding(NodeCheck::Recovers));
+                }
                 checks
             }
             Disruption::Clock(skew) => self.on_each(DesiredNode::responds, |node| {
@@ -302,62 +316,95 @@ impl<'a> ProbeChecks<'a> {
     }
 
     fn link_effect(&self, occasion: Occasion) -> Vec<ProbeCheck> {
-        let plan = &self.state.plan;
-        let all = || link_ids(plan, &plan.fault_links());
-        let spared = || self.desired.healthy_links(all());
-        let cut = || {
-            let links = self.desired.live_links(self.fault.links(Impairment::is_cut));
-            let shapes = links.iter().filter_map(|link| self.desired.shapes.get(link));
-            let latency = shapes.map(|shape| shape.latency + shape.jitter).max();
-            ProbeCheck::Cut(links, latency.unwrap_or_default().min(MAX_PROBED_LATENCY))
-        };
-        let uncut = || {
-            let delayed = self.only_delayed(all());
-            let latency = delayed.values().copied().max().unwrap_or_default();
-            ProbeCheck::Spared(spared().into_iter().chain(delayed.into_keys()).collect(), latency)
-        };
-        let own_flows = || self.flows(self.fault.links(|_| true));
-        let loss_everywhere = || ProbeCheck::Loss(self.flows(all()), SampleSize::Full);
-        let is_injection = occasion == Occasion::Injection;
         // One set of checks covers all links with the same kind of impairment.
         let mut kinds: Vec<Impairment> = self.fault.impaired.iter().map(|links| links.impairment).collect();
         kinds.dedup_by_key(|kind| std::mem::discriminant(kind));
-        let checks = kinds.into_iter().flat_map(|kind| match kind {
-            Impairment::Cut if occasion == Occasion::Final => vec![cut()],
-            Impairment::Cut => vec![cut(), uncut()],
-            Impairment::OneWayCut if is_injection => vec![cut(), uncut(), loss_everywhere()],
-            Impairment::Loss { .. } if is_injection => vec![loss_everywhere()],
-            Impairment::OneWayCut | Impairment::Loss { .. } => vec![ProbeCheck::Loss(own_flows(), SampleSize::Quick)],
-            Impairment::Delay { .. } if is_injection => {
-                vec![ProbeCheck::Delayed(self.delays(), spared(), SampleSize::Full)]
+        kinds
+            .into_iter()
+            .flat_map(|kind| self.impairment_effect(kind, occasion))
+            .collect()
+    }
+
+    fn impairment_effect(&self, kind: Impairment, occasion: Occasion) -> Vec<ProbeCheck> {
+        let is_injection = occasion == Occasion::Injection;
+        let samples = if is_injection {
+            SampleSize::Full
+        } else {
+            SampleSize::Quick
+        };
+        match kind {
+            Impairment::Cut if occasion == Occasion::Final => vec![self.cut()],
+            Impairment::Cut => vec![self.cut(), self.not_cut()],
+            Impairment::OneWayCut if is_injection => vec![self.cut(), self.not_cut(), self.loss_on_all_links()],
+            Impairment::Loss { .. } if is_injection => vec![self.loss_on_all_links()],
+            Impairment::OneWayCut | Impairment::Loss { .. } => vec![ProbeCheck::Loss(self.own_flows(), samples)],
+            Impairment::Delay { .. } => {
+                let spared = if is_injection { self.spared_links() } else { Vec::new() };
+                vec![ProbeCheck::Delayed(self.delays(), spared, samples)]
             }
-            Impairment::Delay { .. } => vec![ProbeCheck::Delayed(self.delays(), Vec::new(), SampleSize::Quick)],
-            Impairment::Anomaly { anomaly, .. } => {
-                let samples = if is_injection {
-                    SampleSize::Full
-                } else {
-                    SampleSize::Quick
-                };
-                vec![ProbeCheck::Anomaly(own_flows(), anomaly, samples)]
-            }
+            Impairment::Anomaly { anomaly, .. } => vec![ProbeCheck::Anomaly(self.own_flows(), anomaly, samples)],
             Impairment::Rate(_) if occasion == Occasion::Periodic => Vec::new(),
             Impairment::Rate(_) => {
-                let mut checks = vec![ProbeCheck::RateLimits(own_flows())];
-                if is_injection && !probes_streams(plan) {
-                    checks.push(loss_everywhere());
-                } else if is_injection && !spared().is_empty() {
-                    let links = spared().into_iter().map(|link| (link, Ms(0))).collect();
-                    checks.push(ProbeCheck::Open { links, latency: Ms(0) });
+                let mut checks = vec![ProbeCheck::RateLimits(self.own_flows())];
+                if is_injection {
+                    checks.extend(self.not_throttled());
                 }
                 checks
             }
-        });
-        checks.collect()
+        }
+    }
+
+    /// Returns the check that no bytes pass over the links that the fault cuts.
+    fn cut(&self) -> ProbeCheck {
+        let links = self.desired.live_links(self.fault.links(Impairment::is_cut));
+        let shapes = links.iter().filter_map(|link| self.desired.shapes.get(link));
+        let latency = shapes.map(|shape| shape.latency + shape.jitter).max();
+        ProbeCheck::Cut(links, latency.unwrap_or_default().min(MAX_PROBED_LATENCY))
+    }
+
+    /// Returns the check that a cut has left the healthy and the delayed links open.
+    fn not_cut(&self) -> ProbeCheck {
+        let delayed = self.only_delayed(self.all_links());
+        let latency = delayed.values().copied().max().unwrap_or_default();
+        let mut links = self.spared_links();
+        links.extend(delayed.into_keys());
+        ProbeCheck::Spared(links, latency)
+    }
+
+    /// Returns the check that a rate limit has left the other links alone; `None` if there is nothing to probe.
+    fn not_throttled(&self) -> Option<ProbeCheck> {
+        if !probes_streams(&self.state.plan) {
+            return Some(self.loss_on_all_links());
+        }
+        let spared = self.spared_links();
+        if spared.is_empty() {
+            return None;
+        }
+        let links = spared.into_iter().map(|link| (link, Ms(0))).collect();
+        Some(ProbeCheck::Open { links, latency: Ms(0) })
+    }
+
+    fn loss_on_all_links(&self) -> ProbeCheck {
+        ProbeCheck::Loss(self.flows(self.all_links()), SampleSize::Full)
+    }
+
+    fn all_links(&self) -> Vec<LinkId> {
+        link_ids(&self.state.plan, &self.state.plan.fault_links())
+    }
+
+    /// Returns the links that can be probed and that no fault affects.
+    fn spared_links(&self) -> Vec<LinkId> {
+        self.desired.healthy_links(self.all_links())
+    }
+
+    /// Returns the [`Self::flows`] of the links that the fault affects.
+    fn own_flows(&self) -> Vec<PacketShape> {
+        self.flows(self.fault.links(|_| true))
     }
 
     fn link_revert(&self, handshakes: &Handshakes) -> Vec<ProbeCheck> {
-        let flows = || self.flows(self.fault.links(|_| true));
-        let (mut checks, mut former_delays) = (Vec::new(), BTreeMap::new());
+        let mut checks = Vec::new();
+        let mut former_delays = BTreeMap::new();
         for impaired in self.fault.impaired.iter() {
             match impaired.impairment {
                 Impairment::Cut => {}
@@ -367,56 +414,60 @@ impl<'a> ProbeChecks<'a> {
                     former_delays.extend(self.fault.links_of(impaired).map(|link| (link, least)));
                 }
                 Impairment::OneWayCut | Impairment::Loss { .. } => {
-                    checks.push(ProbeCheck::Loss(flows(), SampleSize::Full))
+                    checks.push(ProbeCheck::Loss(self.own_flows(), SampleSize::Full))
                 }
                 Impairment::Anomaly { anomaly, .. } => {
-                    checks.push(ProbeCheck::Anomaly(flows(), anomaly, SampleSize::Full))
+                    checks.push(ProbeCheck::Anomaly(self.own_flows(), anomaly, SampleSize::Full))
                 }
                 Impairment::Rate(rate) => {
-                    let measurable = flows().into_iter().filter(|flow| !self.has_high_latency(flow));
-                    checks.extend([
-                        ProbeCheck::RateLimits(flows()),
-                        ProbeCheck::Unthrottled(measurable.collect(), rate),
-                    ]);
+                    let mut flows = self.own_flows();
+                    checks.push(ProbeCheck::RateLimits(flows.clone()));
+                    flows.retain(|flow| !self.has_high_latency(flow));
+                    checks.push(ProbeCheck::Unthrottled(flows, rate));
                 }
             }
         }
         if self.fault.impact.acts_on_links() {
-            let healthy = self.desired.healthy_links(self.fault.links(|_| true));
-            // The rechecks of a remaining delay tolerate slow connections, so they would not detect a failed revert.
-            let holds_up = |kind: Impairment| kind.is_cut() || matches!(kind, Impairment::Delay { .. });
-            let delayed = self.only_delayed(self.fault.links(holds_up));
-            let bounded = |link: LinkId| {
-                let trips = count_trips(link.find_handshake(handshakes).is_some());
-                let bound = match former_delays.get(&link).copied().unwrap_or_default() {
-                    // The probe does not enforce such a bound.
-                    least if least < MIN_MEASURABLE_DELAY => least,
-                    least => least + delayed.get(&link).copied().unwrap_or_default() * trips,
-                };
-                (link, bound)
-            };
-            checks.push(ProbeCheck::Open {
-                latency: delayed.values().copied().max().unwrap_or_default(),
-                links: healthy
-                    .into_iter()
-                    .chain(delayed.keys().cloned())
-                    .map(bounded)
-                    .collect(),
-            });
+            checks.push(self.reopened(&former_delays, handshakes));
         }
         checks
     }
 
+    /// Returns the check that the fault's links deliver bytes again, and faster than with their `former_delays`.
+    fn reopened(&self, former_delays: &BTreeMap<&LinkId, Ms>, handshakes: &Handshakes) -> ProbeCheck {
+        let healthy = self.desired.healthy_links(self.fault.links(|_| true));
+        // The rechecks of a remaining delay tolerate slow connections, so they would not detect a failed revert.
+        let held_up = self
+            .fault
+            .links(|kind| kind.is_cut() || matches!(kind, Impairment::Delay { .. }));
+        let delayed = self.only_delayed(held_up);
+        let mut links = Vec::new();
+        for link in healthy.into_iter().chain(delayed.keys().cloned()) {
+            let mut bound = former_delays.get(&link).copied().unwrap_or_default();
+            // The probe does not enforce a bound below this minimum.
+            if bound >= MIN_MEASURABLE_DELAY {
+                let trips = count_trips(link.find_handshake(handshakes).is_some());
+                bound = bound + delayed.get(&link).copied().unwrap_or_default() * trips;
+            }
+            links.push((link, bound));
+        }
+        let latency = delayed.values().copied().max().unwrap_or_default();
+        ProbeCheck::Open { links, latency }
+    }
+
     /// Returns those of `links` that can be probed and that faults only delay, each with its longest latency.
     fn only_delayed(&self, links: Vec<LinkId>) -> BTreeMap<LinkId, Ms> {
-        let with_latency = |link: LinkId| {
-            let shape = self.desired.shapes.get(&link)?;
+        let mut delayed = BTreeMap::new();
+        for link in self.desired.live_links(links) {
+            let Some(shape) = self.desired.shapes.get(&link) else {
+                continue;
+            };
             let latency = shape.latency + shape.jitter;
-            let delivers = !shape.cut && !self.desired.has_packet_fault(&link);
-            (delivers && latency <= MAX_PROBED_LATENCY).then_some((link, latency))
-        };
-        let live = self.desired.live_links(links);
-        live.into_iter().filter_map(with_latency).collect()
+            if !shape.cut && !self.desired.has_packet_fault(&link) && latency <= MAX_PROBED_LATENCY {
+                delayed.insert(link, latency);
+            }
+        }
+        delayed
     }
 
     /// Returns the desired packet loss and rate limit for both directions of each link that can be probed.
@@ -442,40 +493,43 @@ impl<'a> ProbeChecks<'a> {
     /// A probe takes at least a round trip. The minimum counts the other delays twice, because they would otherwise
     /// reach it without this fault.
     fn delays(&self) -> Vec<DelayedLink> {
-        let stays = |other: &ActiveFault| {
-            other.id() == self.fault.id() || !matches!(other.fault.duration, FaultDuration::For(_))
-        };
-        let lasting = DesiredState::new(self.state, stays);
-        let others = DesiredState::new(self.state, |other| stays(other) && other.id() != self.fault.id());
-        let bounds = |link: LinkId| {
-            let (now, lasting) = (self.desired.shapes.get(&link)?, lasting.shapes.get(&link)?);
+        let id = self.fault.id();
+        let lasting = DesiredState::new(self.state, |other| other.id() == id || !has_duration(other));
+        let others = DesiredState::new(self.state, |other| other.id() != id && !has_duration(other));
+        let links = self.fault.links(|kind| matches!(kind, Impairment::Delay { .. }));
+        let mut delays = Vec::new();
+        for link in self.desired.live_links(links) {
+            let (Some(now), Some(lasting)) = (self.desired.shapes.get(&link), lasting.shapes.get(&link)) else {
+                continue;
+            };
             let flows: Vec<_> = directions([&link])
                 .into_iter()
                 .map(|(from, to)| self.desired.flow(from, to))
                 .collect();
-            let is_blocked = now.cut || flows.iter().any(|flow| flow.loss >= 1.0);
-            let may_retransmit = flows.iter().any(|flow| flow.loss > 0.0 || !flow.anomalies.is_empty());
+            if now.cut || flows.iter().any(|flow| flow.loss >= 1.0) {
+                continue;
+            }
             // On a rate-limited link, a full packet also waits in the queue.
-            let rates = flows.iter().filter_map(|flow| flow.rate);
-            let queueing = rates
-                .map(|rate| Ms(rate_queue(rate) * TYPICAL_MTU * 8000 / rate.max(1)))
-                .max();
+            let queueing = flows.iter().filter_map(|flow| flow.rate).map(queueing_delay).max();
             let of_others = others.shapes.get(&link).map(|shape| shape.latency.since(shape.jitter));
-            let (min, max) = (
-                lasting.latency.since(lasting.jitter) + of_others.unwrap_or_default(),
-                now.latency + now.jitter + queueing.unwrap_or_default(),
-            );
-            (!is_blocked).then_some(DelayedLink {
+            delays.push(DelayedLink {
                 link,
-                min,
-                max,
-                may_retransmit,
-            })
-        };
-        let is_delay = |impairment| matches!(impairment, Impairment::Delay { .. });
-        let delayed = self.desired.live_links(self.fault.links(is_delay));
-        delayed.into_iter().filter_map(bounds).collect()
+                min: lasting.latency.since(lasting.jitter) + of_others.unwrap_or_default(),
+                max: now.latency + now.jitter + queueing.unwrap_or_default(),
+                may_retransmit: flows.iter().any(|flow| flow.loss > 0.0 || !flow.anomalies.is_empty()),
+            });
+        }
+        delays
     }
+}
+
+fn has_duration(fault: &ActiveFault) -> bool {
+    matches!(fault.fault.duration, FaultDuration::For(_))
+}
+
+/// Returns how long a packet waits in the full queue of a link that is limited to `rate` bits per second.
+fn queueing_delay(rate: u64) -> Ms {
+    Ms(rate_queue(rate) * TYPICAL_MTU * 8000 / rate.max(1))
 }
 
 impl NodeCheck {
@@ -502,8 +556,10 @@ impl FaultController {
     /// Runs the checks in order, and returns their evidence or the first failure. If `limit` is set, it overrides
     /// [`VERIFY_TIMEOUT`] and [`DELAY_VERIFY_TIMEOUT`].
     pub(super) async fn verify(self: &Arc<Self>, checks: &[ProbeCheck], limit: Option<Ms>) -> Probed {
-        let (prober, mut evidence) = (&self.prober, Vec::new());
-        let (timeout, delay_timeout) = (limit.unwrap_or(VERIFY_TIMEOUT), limit.unwrap_or(DELAY_VERIFY_TIMEOUT));
+        let prober = &self.prober;
+        let timeout = limit.unwrap_or(VERIFY_TIMEOUT);
+        let delay_timeout = limit.unwrap_or(DELAY_VERIFY_TIMEOUT);
+        let mut evidence = Vec::new();
         for check in checks {
             evidence.extend(match check {
                 ProbeCheck::Nodes(nodes, check @ NodeCheck::Clock { .. }) => {
@@ -569,7 +625,7 @@ impl FaultController {
             tokio::time::sleep(VERIFY_TIMEOUT.duration()).await;
             let name = node.to_owned();
             self.engine
-                .wait_for(move |judge| judge.view().awaits_quorum(&name).then_some(()))
+                .wait_for_condition(move |judge| judge.view().awaits_quorum(&name))
                 .await;
         };
         let name = node.to_owned();
@@ -584,15 +640,14 @@ impl FaultController {
     }
 
     async fn verify_node(self: &Arc<Self>, node: &str, check: &NodeCheck, timeout: Ms) -> Probed {
-        let (prober, timeouts) = (&self.prober, &self.plan.timeouts);
-        let start_components = |node: &str| self.start_components(node);
+        let prober = &self.prober;
         match check {
             NodeCheck::Gone(component) => poll_probe(timeout, || prober.check_gone(node, component.as_deref())).await,
             NodeCheck::Paused => poll_probe(timeout, || prober.check_paused(node)).await,
             NodeCheck::Resumed => poll_probe(timeout, || prober.check_resumed(node)).await,
             NodeCheck::Unreachable => poll_probe(timeout, || prober.check_unreachable(node, false)).await,
             NodeCheck::Responds => self.wait_for_start(node, |_| {}).await,
-            NodeCheck::Recovers => self.wait_for_start(node, start_components).await,
+            NodeCheck::Recovers => self.wait_for_start(node, |node| self.start_components(node)).await,
             NodeCheck::Stressed(fault, stress) => prober.verify_stress(node, fault, *stress, timeout).await,
             NodeCheck::Unstressed(fault) => poll_probe(timeout, || prober.check_unstressed(node, fault)).await,
             NodeCheck::ReadOnly(read_only) => poll_probe(timeout, || prober.check_volume(node, *read_only)).await,
@@ -607,7 +662,7 @@ impl FaultController {
             NodeCheck::Dns(fault, is_active) => poll_probe(timeout, || prober.check_dns(node, fault, *is_active)).await,
             NodeCheck::Port(check) => poll_probe(timeout, || prober.check_port(node, check)).await,
             NodeCheck::Twin(check) => self.check_twin(node, *check, timeout).await,
-            NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, timeouts.run).await,
+            NodeCheck::Misbehaves(behavior) => prober.verify_misbehavior(node, behavior, self.plan.timeouts.run).await,
         }
     }
 }

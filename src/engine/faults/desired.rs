@@ -78,16 +78,15 @@ static ABSENT: LazyLock<DesiredNode> = LazyLock::new(DesiredNode::default);
 
 impl DesiredNode {
     fn add(&mut self, name: &str, fault: &ActiveFault) {
-        let mut require = |run| self.run = self.run.max(run);
         for disruption in fault.fault.disruptions() {
             match disruption {
-                _ if fault.auto_restarts => require(DesiredRunState::Restarting),
+                _ if fault.auto_restarts => self.require(DesiredRunState::Restarting),
                 Disruption::Process(ProcessAction::Kill | ProcessAction::Stop) if fault.started.contains(name) => {}
                 Disruption::Process(ProcessAction::Kill | ProcessAction::Stop)
-                | Disruption::KubeNode(KubeNodeAction::Fail(_)) => require(DesiredRunState::Down),
-                Disruption::Process(ProcessAction::Pause) => require(DesiredRunState::Paused),
+                | Disruption::KubeNode(KubeNodeAction::Fail(_)) => self.require(DesiredRunState::Down),
+                Disruption::Process(ProcessAction::Pause) => self.require(DesiredRunState::Paused),
                 Disruption::Process(ProcessAction::RemovePod(_)) | Disruption::KubeNode(KubeNodeAction::Drain) => {
-                    require(DesiredRunState::Restarting);
+                    self.require(DesiredRunState::Restarting);
                 }
                 Disruption::Stress { .. } | Disruption::Volume(VolumeCondition::Fill(_)) => {
                     let stressor = fault.fault.stressor().unwrap_or_default();
@@ -113,6 +112,11 @@ impl DesiredNode {
         self.write_blocked |= fault.impact.blocks_writes();
         self.displaced |=
             fault.auto_restarts || fault.impact.acts_on_kube_nodes() && fault.impact.terminates_processes();
+    }
+
+    /// Applies the run state that a fault requires, unless that of another fault takes precedence.
+    fn require(&mut self, run: DesiredRunState) {
+        self.run = self.run.max(run);
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -144,8 +148,9 @@ impl DesiredNode {
     }
 
     fn has_misbehavior(&self, names: &[&str]) -> bool {
-        let is_named = |behavior: &String| names.contains(&misbehave::name_in(behavior));
-        self.misbehaviors.iter().any(is_named)
+        self.misbehaviors
+            .iter()
+            .any(|behavior| names.contains(&misbehave::name_in(behavior)))
     }
 }
 
@@ -165,9 +170,10 @@ impl DesiredState {
             }
             for name in fault.fault.started_nodes() {
                 // Link probes skip such a node if it is still starting, or must exit.
-                desired.node_mut(&name).run = match fault.verified && fault.fault.expected_refusal().is_none() {
-                    true => DesiredRunState::Running,
-                    false => DesiredRunState::Restarting,
+                desired.node_mut(&name).run = if fault.verified && fault.fault.expected_refusal().is_none() {
+                    DesiredRunState::Running
+                } else {
+                    DesiredRunState::Restarting
                 };
             }
             for impaired in fault.impaired.iter() {
@@ -185,12 +191,19 @@ impl DesiredState {
     fn impair(&mut self, fault: &ActiveFault, impaired: &ImpairedLinks) {
         let links = fault.links_of(impaired);
         let (loss, rate) = match impaired.impairment {
-            Impairment::Cut => return links.for_each(|link| self.shape_mut(link, fault).cut = true),
+            Impairment::Cut => {
+                for link in links {
+                    self.shape_mut(link, fault).cut = true;
+                }
+                return;
+            }
             Impairment::Delay { latency, jitter } => {
-                return links.for_each(|link| {
+                for link in links {
                     let shape = self.shape_mut(link, fault);
-                    (shape.latency, shape.jitter) = (shape.latency + latency, shape.jitter + jitter);
-                });
+                    shape.latency = shape.latency + latency;
+                    shape.jitter = shape.jitter + jitter;
+                }
+                return;
             }
             Impairment::OneWayCut => (1.0, None),
             Impairment::Anomaly { .. } => (0.0, None),
@@ -257,8 +270,9 @@ impl DesiredState {
 
     /// Returns whether either direction of a link has packet loss, a packet anomaly or a rate limit.
     pub(super) fn has_packet_fault(&self, link: &LinkId) -> bool {
-        let is_filtered = |(from, to): (&NodeName, &NodeName)| self.flows.contains_key(&(from.clone(), to.clone()));
-        directions([link]).into_iter().any(is_filtered)
+        directions([link])
+            .into_iter()
+            .any(|(from, to)| self.flows.contains_key(&(from.clone(), to.clone())))
     }
 
     /// Returns those of `links` whose ends are both up.
@@ -278,7 +292,9 @@ impl DesiredState {
     pub(super) fn port_shapes(&self) -> PortShapes {
         let mut shapes = PortShapes::new();
         for (name, node) in &self.nodes {
-            shapes.extend((node.ports.iter()).map(|(port, shape)| ((name.clone(), port.clone()), *shape)));
+            for (port, shape) in &node.ports {
+                shapes.insert((name.clone(), port.clone()), *shape);
+            }
         }
         shapes
     }
@@ -293,6 +309,8 @@ impl DesiredState {
 
 /// Returns both directions of each link, as sender and receiver.
 pub(super) fn directions<'a>(links: impl IntoIterator<Item = &'a LinkId>) -> BTreeSet<(&'a NodeName, &'a NodeName)> {
-    let both = |link: &'a LinkId| [(&link.from, &link.to), (&link.to, &link.from)];
-    links.into_iter().flat_map(both).collect()
+    links
+        .into_iter()
+        .flat_map(|link| [(&link.from, &link.to), (&link.to, &link.from)])
+        .collect()
 }

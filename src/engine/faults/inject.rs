@@ -73,8 +73,6 @@ impl FaultController {
         _change: Option<Change>,
     ) -> Result<(), FaultError> {
         let fault = &injection.fault;
-        let unverified = |failure| self.report_unverified(&fault.fault, &fault.targets, failure);
-        let report = |error| self.report(error);
         let ticket = ticket.wait().await;
         // Detecting a replacement requires the earlier state.
         let replaced = if fault.auto_restarts || fault.impact.removes_pods() {
@@ -83,16 +81,18 @@ impl FaultController {
             &[]
         };
         let before = self.prober.states(replaced).await;
-        let before = before.map_err(|error| unverified(error.into()))?;
+        let before = before.map_err(|error| self.report_unverified(&fault.fault, &fault.targets, error.into()))?;
         // After an error the fault may be partly applied, so it stays active and is reverted as usual.
-        self.injector.apply(fault, &injection.desired).await.map_err(report)?;
+        let applied = self.injector.apply(fault, &injection.desired).await;
+        applied.map_err(|error| self.report(error))?;
         drop(ticket);
         self.record(fault, FaultState::Injected, "");
-        let mut evidence = self.verify_injection(&injection, &before).await.map_err(unverified)?;
-        self.wipe(fault).await.map_err(report)?;
+        let verified = self.verify_injection(&injection, &before).await;
+        let mut evidence = verified.map_err(|failure| self.report_unverified(&fault.fault, &fault.targets, failure))?;
+        self.wipe(fault).await.map_err(|error| self.report(error))?;
         if self.plan.network.app.is_some() && fault.fault.component.as_deref() == Some(App::COMPONENT) {
             let killed = try_join_all(fault.targets.iter().map(|node| self.ensure_core_exits(node))).await;
-            evidence.extend(killed.map_err(report)?.into_iter().flatten());
+            evidence.extend(killed.map_err(|error| self.report(error))?.into_iter().flatten());
         }
         if fault.masked {
             evidence = vec![Evidence::Masked {
@@ -118,7 +118,10 @@ impl FaultController {
         let replaced = self.verify_replaced(fault, before).await?;
         let effect = self.verify_across_changes(checks, injection.changes_begun, |state, failure| {
             // Another fault may explain an effect on non-targets, but not a missing effect.
-            let fault = state.get(fault.id()).filter(|_| !failure.collateral.is_empty())?;
+            if failure.collateral.is_empty() {
+                return None;
+            }
+            let fault = state.get(fault.id())?;
             Some(ProbeChecks::of_effect(state, fault, Occasion::Injection))
         });
         let effect = effect.await;
@@ -193,23 +196,26 @@ impl FaultController {
             return Ok(());
         }
         if !fault.impact.removes_pods() {
-            let (volumes, keep) = (self.prober.ops.volumes()?, &fault.fault.keep);
-            for_each(&fault.targets, |node| async move {
-                let is_kept = |file: &str| keep.iter().any(|path| std::path::Path::new(file).starts_with(path));
-                volumes.wipe(node, keep).await?;
-                for pattern in LEFTOVER_PATTERNS {
-                    let files = volumes.digests(node, pattern).await?;
-                    if let Some(left) = files.iter().find(|left| !is_kept(&left.file)) {
-                        let message = format!("{} still exists ({} bytes) in the wiped volume", left.file, left.size);
-                        return Err(InfraError::new(InfraCode::FaultNoEffect, message).on_node(node));
-                    }
-                }
-                Ok(())
-            })
-            .await?;
+            for_each(&fault.targets, |node| self.wipe_node(node, &fault.fault.keep)).await?;
         }
         for node in &fault.targets {
             self.engine.record_node(node, NodeEvent::Wiped);
+        }
+        Ok(())
+    }
+
+    /// Deletes a node's data except the paths in `keep`, and checks that it is gone.
+    async fn wipe_node(&self, node: &str, keep: &[String]) -> Result<(), InfraError> {
+        let volumes = self.prober.ops.volumes()?;
+        volumes.wipe(node, keep).await?;
+        for pattern in LEFTOVER_PATTERNS {
+            for left in volumes.digests(node, pattern).await? {
+                let file = std::path::Path::new(&left.file);
+                if !keep.iter().any(|kept| file.starts_with(kept)) {
+                    let message = format!("{} still exists ({} bytes) in the wiped volume", left.file, left.size);
+                    return Err(InfraError::new(InfraCode::FaultNoEffect, message).on_node(node));
+                }
+            }
         }
         Ok(())
     }
@@ -219,13 +225,13 @@ impl FaultController {
     fn watch_replacements(self: &Arc<Self>, fault: ActiveFault) {
         self.detach(|this| async move {
             let pods = this.prober.ops.pods()?;
-            let (this, fault) = (&this, &fault);
-            let watches = fault.targets.iter().map(|node| async move {
-                match pods.wait_for_replacement(node).await {
+            let watches = fault
+                .targets
+                .iter()
+                .map(async |node| match pods.wait_for_replacement(node).await {
                     Ok(replacement) => this.drop_target(fault.id(), node.clone(), replacement),
                     Err(error) => tracing::debug!("cannot watch {node} for a replacement: {error}"),
-                }
-            });
+                });
             fault.ended.run_until_cancelled(join_all(watches)).await;
             Ok(())
         });
@@ -288,14 +294,15 @@ impl FaultController {
     }
 
     async fn run_restart(self: Arc<Self>, fault: ActiveFault) -> Result<(), FaultError> {
-        let (targets, report) = (&fault.targets, |error| self.report(error));
+        let targets = &fault.targets;
         let gone = self.stop_targets(&fault.fault, targets).await?;
         if let Ok(evidence) = &gone {
-            self.wipe(&fault).await.map_err(report)?;
+            self.wipe(&fault).await.map_err(|error| self.report(error))?;
             self.record_evidence(&fault, FaultState::Verified, evidence.clone());
         }
         // Do not leave nodes down, even if verification failed.
-        self.injector.control(targets, ProcessOp::Start).await.map_err(report)?;
+        let started = self.injector.control(targets, ProcessOp::Start).await;
+        started.map_err(|error| self.report(error))?;
         gone?;
         self.record(&fault, FaultState::Reverted, "");
         let checks = [ProbeCheck::Nodes(targets.clone(), NodeCheck::Responds)];

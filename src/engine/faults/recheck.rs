@@ -68,12 +68,16 @@ impl FaultController {
         while let Some(due) = next {
             sleep_until(due).await;
             let now = Instant::now();
-            let expires_within = |time: Ms| expires.is_some_and(|expires| expires <= now + time.duration());
             if self.changes.stable_count().is_none() {
-                next = (!expires_within(POSTPONE_DELAY + FINAL_CHECK_TIMEOUT)).then(|| now + POSTPONE_DELAY.duration());
+                if expires.is_some_and(|expires| expires <= now + (POSTPONE_DELAY + FINAL_CHECK_TIMEOUT).duration()) {
+                    // No time is left for another check.
+                    break;
+                }
+                next = Some(now + POSTPONE_DELAY.duration());
                 continue;
             }
-            let (occasion, timeout) = if expires_within(FINAL_CHECK_LEAD) {
+            let is_last = expires.is_some_and(|expires| expires <= now + FINAL_CHECK_LEAD.duration());
+            let (occasion, timeout) = if is_last {
                 (Occasion::Final, FINAL_CHECK_TIMEOUT)
             } else {
                 (Occasion::Periodic, VERIFY_TIMEOUT)

@@ -45,8 +45,11 @@ struct Revert {
 impl FaultController {
     /// Probes the faults one last time, then reverts them in order. Resolves when all reverts are verified.
     pub(crate) fn heal(self: &Arc<Self>, ids: Vec<String>) -> Outcome {
-        let is_healed = |id: &str| ids.iter().any(|healed| healed == id);
-        let rechecks = self.recheck(is_healed, Occasion::Final, VERIFY_TIMEOUT);
+        let rechecks = self.recheck(
+            |id| ids.iter().any(|healed| healed == id),
+            Occasion::Final,
+            VERIFY_TIMEOUT,
+        );
         self.spawn(|this| async move {
             rechecks.await?;
             this.revert(&ids).await
@@ -65,22 +68,20 @@ impl FaultController {
         let (change, changes_begun, reverts, verifications) = self.update(|state| {
             let reverts: Vec<Revert> = ids.iter().filter_map(|id| self.begin_revert(state, id)).collect();
             // Each check expects the state after all of these reverts, so they are not yet listed as pending.
-            let verification = |Revert { fault, .. }: &Revert| {
-                (
-                    fault.clone(),
-                    ProbeChecks::of_revert(state, fault, &self.prober.handshakes),
-                    self.wait_for_crash(state, fault),
-                )
-            };
-            let verifications: Vec<_> = reverts.iter().map(verification).collect();
-            state
-                .reverting
-                .extend(reverts.iter().map(|revert| revert.fault.clone()));
+            let mut verifications = Vec::new();
+            for Revert { fault, .. } in &reverts {
+                let checks = ProbeChecks::of_revert(state, fault, &self.prober.handshakes);
+                verifications.push((fault.clone(), checks, self.wait_for_crash(state, fault)));
+            }
+            for revert in &reverts {
+                state.reverting.push(revert.fault.clone());
+            }
             let change: Option<Change> = (!reverts.is_empty()).then(|| self.changes.begin());
             (change, self.changes.begun(), reverts, verifications)
         });
         self.spawn(|this| async move {
-            let (this, _change) = (&this, change);
+            // The change lasts until every revert is verified.
+            let _change = change;
             let reverted = join_all(reverts.into_iter().map(|revert| this.run_revert(revert))).await;
             let verifications = verifications.into_iter().zip(reverted);
             let verified = verifications.map(|((fault, checks, crash), reverted)| {
@@ -133,7 +134,7 @@ impl FaultController {
     }
 
     async fn run_revert(self: &Arc<Self>, revert: Revert) -> Result<(), InfraError> {
-        let (fault, misbehaving) = (revert.fault, revert.misbehaving);
+        let Revert { fault, misbehaving, .. } = revert;
         let _ticket = revert.ticket.wait().await;
         self.verify_disks_affected(&fault, &revert.desired).await;
         let result = retry_revert(fault.id(), || async {
@@ -241,17 +242,19 @@ impl FaultController {
     /// Watches the nodes that the revert of a kill or stop restarts, and resolves to the first one that exits again.
     /// Resolves to `None` at once if the revert restarts no node.
     fn wait_for_crash(&self, state: &State, fault: &ActiveFault) -> impl Future<Output = Option<NodeName>> + use<> {
-        let watch = |node: NodeName| {
-            let mut before = None;
-            self.engine.wait_for(move |judge| {
-                let restarts = judge.view().restarts(&node);
-                (restarts > *before.get_or_insert(restarts) && judge.view().has_exited(&node)).then(|| node.clone())
-            })
-        };
         let restarted = state
             .desired()
             .select(&fault.targets, |node| fault.is_ended_by_start && node.responds());
-        let mut crashes: FuturesUnordered<_> = restarted.into_iter().map(watch).collect();
+        let mut crashes = FuturesUnordered::new();
+        for node in restarted {
+            let mut before = None;
+            crashes.push(self.engine.wait_for(move |judge| {
+                let restarts = judge.view().restarts(&node);
+                // An exit counts only after the node has started again.
+                let has_restarted = restarts > *before.get_or_insert(restarts);
+                (has_restarted && judge.view().has_exited(&node)).then(|| node.clone())
+            }));
+        }
         async move { crashes.next().await }
     }
 
@@ -291,7 +294,8 @@ impl FaultController {
             return;
         };
         self.detach(|this| async move {
-            let (_change, ticket) = (change, ticket.wait().await);
+            let _change = change;
+            let ticket = ticket.wait().await;
             let restored = if fault.impact.pauses() {
                 // Unlike a revert, this also resumes a node that Kubernetes is still restarting.
                 this.injector
@@ -303,7 +307,8 @@ impl FaultController {
             drop(ticket);
             if fault.remaining_targets().is_empty() || fault.impact.acts_on_links() && fault.links(|_| true).is_empty()
             {
-                let (id, dropped) = (fault.id(), fault.dropped.clone().into_iter().collect::<Vec<_>>());
+                let id = fault.id();
+                let dropped: Vec<_> = fault.dropped.iter().cloned().collect();
                 if let Err(failure) = this.verify_nodes(&dropped, &NodeCheck::Responds, VERIFY_TIMEOUT).await {
                     tracing::debug!("{id} has ended, but not all targets have recovered: {failure}");
                 }
@@ -335,7 +340,8 @@ impl FaultController {
             (self.changes.begin(), ticket, state.desired(), ended)
         });
         self.spawn(|this| async move {
-            let (_change, ticket) = (change, ticket.wait().await);
+            let _change = change;
+            let ticket = ticket.wait().await;
             let mut down = desired.select(&nodes, |node| node.is_running() || node.is_paused());
             down.retain(|node| specs.iter().all(|spec| spec.name != *node));
             let started = for_each(&down, |node| this.injector.ensure_started(node, &desired)).await;
@@ -406,15 +412,11 @@ impl FaultController {
                 .apply_shared(fault, &fault.targets, &DesiredState::default())
                 .await
         });
-        let late = || {
-            InfraError::new(
-                InfraCode::RevertFailed,
-                format!("the revert timed out after {RELEASE_TIMEOUT}"),
-            )
+        let Ok(released) = tokio::time::timeout(RELEASE_TIMEOUT.duration(), releasing).await else {
+            let message = format!("the revert timed out after {RELEASE_TIMEOUT}");
+            return Err(InfraError::new(InfraCode::RevertFailed, message));
         };
-        tokio::time::timeout(RELEASE_TIMEOUT.duration(), releasing)
-            .await
-            .map_err(|_| late())?
+        released
     }
 }
 

@@ -78,23 +78,27 @@ impl RouteCheck {
         }
         // On Kubernetes the node agent drops packets, whatever route those of a planned pair take.
         let proxied = fault.links(|impairment| !impairment.drops_packets() || probes_streams(plan));
-        let owned = |(from, to): (&NodeName, &NodeName)| (from.clone(), to.clone());
-        let mut exposed: BTreeSet<_> = directions(&proxied).into_iter().map(owned).collect();
+        let mut exposed = BTreeSet::new();
+        for (from, to) in directions(&proxied) {
+            exposed.insert((from.clone(), to.clone()));
+        }
 
         let (cuts, others): (Vec<_>, Vec<_>) = fault.impaired.iter().partition(|links| links.impairment.is_cut());
         let targets = fault.remaining_targets();
-        let should_affect = |from: &NodeName, to: &NodeName| {
-            let is_cut = cuts.iter().any(|cut| cut.set.contains(&fault.targets, from, to));
-            // Delays and rates list only planned pairs.
-            let is_degraded = !others.is_empty() && (targets.contains(from) || targets.contains(to));
-            is_cut && fault.remains_between(from, to) || is_degraded
-        };
         let nodes: Vec<NodeName> = plan.network.nodes.iter().map(|node| node.name.clone()).collect();
         let links = all_links(plan);
         let planned = directions(&links);
-        let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from, to)));
-        let unplanned = pairs.filter(|pair| pair.0 != pair.1 && !planned.contains(pair));
-        exposed.extend(unplanned.filter(|(from, to)| should_affect(from, to)).map(owned));
+        for (from, to) in itertools::iproduct!(&nodes, &nodes) {
+            if from == to || planned.contains(&(from, to)) {
+                continue;
+            }
+            let is_cut = cuts.iter().any(|cut| cut.set.contains(&fault.targets, from, to));
+            // Delays and rates list only planned pairs.
+            let is_degraded = !others.is_empty() && (targets.contains(from) || targets.contains(to));
+            if (is_cut && fault.remains_between(from, to)) || is_degraded {
+                exposed.insert((from.clone(), to.clone()));
+            }
+        }
         if exposed.is_empty() {
             return None;
         }
@@ -192,16 +196,21 @@ impl RouteCheck {
     /// Not every pair of nodes has to connect, because a chain may limit its peers. But at least one of the fault's
     /// links must be in use, and each target must use some link proxy.
     fn unused_links(&self, traffic: &Traffic) -> Option<String> {
-        let is_used = |link: &LinkId| traffic.proxied.iter().any(|used| connects(used, &link.from, &link.to));
-        let has_end = |link: &LinkId, node: &NodeName| link.from == *node || link.to == *node;
-        let unused: Vec<&LinkId> = if self.usable.iter().any(is_used) {
+        let mut unused: Vec<&LinkId> = self.usable.iter().collect();
+        let is_any_used = unused
+            .iter()
+            .any(|link| traffic.proxied.iter().any(|used| connects(used, &link.from, &link.to)));
+        if is_any_used {
+            // Only the links of targets without any traffic count.
             let mut idle = self.targets.clone();
-            idle.retain(|node| !traffic.proxied.iter().any(|link| has_end(link, node)));
-            let of_idle = |link: &&LinkId| idle.iter().any(|node| has_end(link, node));
-            self.usable.iter().filter(of_idle).collect()
-        } else {
-            self.usable.iter().collect()
-        };
+            idle.retain(|node| {
+                !traffic
+                    .proxied
+                    .iter()
+                    .any(|link| link.from == *node || link.to == *node)
+            });
+            unused.retain(|link| idle.contains(&link.from) || idle.contains(&link.to));
+        }
         let (LinkId { from, to, port }, rest) = unused.split_first()?;
         let more = describe_rest(rest.len());
         Some(format!("the link {from} -> {to} for the port `{port}`{more}"))

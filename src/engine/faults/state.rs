@@ -69,25 +69,24 @@ pub(super) struct ImpairedLinks {
 impl ActiveFault {
     pub(super) fn new(plan: &Plan, fault: Fault, targets: Vec<NodeName>) -> Self {
         let all = link_ids(plan, &plan.fault_links());
-        let resolve = |disruption: &Disruption| {
-            let Disruption::Link(set, impairment) = disruption else {
-                return None;
-            };
-            let links = all.iter().filter(|link| set.contains(&targets, &link.from, &link.to));
-            Some(ImpairedLinks {
-                set: set.clone(),
-                impairment: *impairment,
-                links: links.cloned().collect(),
-            })
-        };
-        let impaired = fault.disruptions().iter().filter_map(resolve).collect();
+        let mut impaired = Vec::new();
+        for disruption in fault.disruptions() {
+            if let Disruption::Link(set, impairment) = disruption {
+                let links = all.iter().filter(|link| set.contains(&targets, &link.from, &link.to));
+                impaired.push(ImpairedLinks {
+                    set: set.clone(),
+                    impairment: *impairment,
+                    links: links.cloned().collect(),
+                });
+            }
+        }
         Self {
             impact: fault.impact(),
             auto_restarts: plan.auto_restarts(&fault),
             is_ended_by_start: plan.is_ended_by_start(&fault),
             fault: Arc::new(fault),
             targets,
-            impaired,
+            impaired: impaired.into(),
             started: BTreeSet::new(),
             dropped: BTreeSet::new(),
             verified: false,
@@ -218,10 +217,15 @@ impl State {
 
     /// Queues a change to the fault's nodes and links, and returns the ticket with which the caller awaits its turn.
     pub(super) fn ticket(&mut self, fault: &ActiveFault) -> Ticket {
-        let on_nodes = fault.fault.disruptions().len() > fault.impaired.len();
-        let nodes = fault.targets.iter().filter(|_| on_nodes).cloned().map(Resource::Node);
-        self.queues
-            .enter(nodes.chain(fault.impact.acts_on_links().then_some(Resource::Links)))
+        let mut resources = Vec::new();
+        let acts_on_nodes = fault.fault.disruptions().len() > fault.impaired.len();
+        if acts_on_nodes {
+            resources.extend(fault.targets.iter().cloned().map(Resource::Node));
+        }
+        if fault.impact.acts_on_links() {
+            resources.push(Resource::Links);
+        }
+        self.queues.enter(resources)
     }
 
     /// Returns whether other faults hide the fault's entire effect, for example by keeping its targets down.
