@@ -127,12 +127,13 @@ fn conclusive_delays<'a>(now: impl Iterator<Item = (&'a LinkEvidence, Ms)>) -> R
     let stands_out = stands_out_from_host(&now);
     let mut times = Vec::new();
     for (evidence, least) in now {
-        let (from, to) = (&evidence.link.to, &evidence.link.from);
+        let link = &evidence.link;
         let conclusive = stands_out || least < MIN_MEASURABLE_DELAY || baseline_beats(evidence, least);
         match evidence.first_byte {
             Some(time) if time < least => {
                 return Err(ProbeFailure::mismatch(format!(
-                    "a byte from {from} to {to} took {time}, less than the requested delay of {least}"
+                    "a byte from {} to {} took {time}, less than the requested delay of {least}",
+                    link.to, link.from
                 )));
             }
             Some(time) if conclusive => times.push(time),
@@ -179,16 +180,18 @@ struct DelayTracker {
 
 impl DelayTracker {
     fn new(delays: Vec<DelayedLink>, spared: Vec<LinkId>, speaks_second: impl Fn(&LinkId) -> bool) -> Self {
-        let explained = |delay: &DelayedLink| {
-            let trips = count_trips(speaks_second(&delay.link));
-            (delay.link.clone(), Ms(delay.max.0 * trips * 3 / 2) + DELAY_SLACK)
-        };
         let least = delays.iter().map(|delay| delay.min).min().unwrap_or_default();
-        let quick = |link| (link, least.max(Ms(2 * MIN_MEASURABLE_DELAY.0)));
-        let bounds = spared.into_iter().map(quick).chain(delays.iter().map(explained));
+        let mut bounds = BTreeMap::new();
+        for link in spared {
+            bounds.insert(link, least.max(Ms(2 * MIN_MEASURABLE_DELAY.0)));
+        }
+        for delay in &delays {
+            let trips = count_trips(speaks_second(&delay.link));
+            bounds.insert(delay.link.clone(), Ms(delay.max.0 * trips * 3 / 2) + DELAY_SLACK);
+        }
         let lossy = delays.iter().filter(|delay| delay.may_retransmit);
         Self {
-            bounds: bounds.collect(),
+            bounds,
             accepted: lossy.map(|delay| delay.link.clone()).collect(),
             delays,
             ..Self::default()
@@ -198,18 +201,23 @@ impl DelayTracker {
     /// Returns three values over all delayed links: the lowest minimum delay, the highest minimum delay, and twice the
     /// highest maximum delay (the longest round trip). `None` if no link is delayed.
     fn range(&self) -> Option<(Ms, Ms, Ms)> {
-        let least = || self.delays.iter().map(|delay| delay.min);
+        let lowest = self.delays.iter().map(|delay| delay.min).min()?;
+        let highest = self.delays.iter().map(|delay| delay.min).max()?;
         let most = self.delays.iter().map(|delay| delay.max).max()?;
-        Some((least().min()?, least().max()?, Ms(most.0 * 2)))
+        Some((lowest, highest, Ms(most.0 * 2)))
     }
 
     /// Returns the links to probe next: those that never met their latency bound, and the delayed ones until `enough`
     /// attempts have confirmed the delays. Probing more would add load, which keeps a link slow on a busy host.
     fn links_to_probe(&self, enough: usize) -> Vec<LinkId> {
-        let is_unconfirmed = |link: &LinkId| self.slow < enough && self.delays.iter().any(|delay| delay.link == *link);
-        let all = self.bounds.keys();
-        let left = all.filter(|link| is_unconfirmed(link) || !self.accepted.contains(*link));
-        left.cloned().collect()
+        let mut links = Vec::new();
+        for link in self.bounds.keys() {
+            let is_unconfirmed = self.slow < enough && self.delays.iter().any(|delay| delay.link == *link);
+            if is_unconfirmed || !self.accepted.contains(link) {
+                links.push(link.clone());
+            }
+        }
+        links
     }
 
     fn highest_score(&self) -> i32 {
@@ -232,20 +240,26 @@ impl DelayTracker {
                     "a byte from {} to {} {time}, but should take at most {bound} with the requested delays",
                     link.to, link.from
                 );
-                let late = self.late.entry(link.clone()).or_default();
-                *late = (late.0 + if baseline_beats(evidence, bound) { 1 } else { -1 }, text);
+                let (score, latest) = self.late.entry(link.clone()).or_default();
+                *score += if baseline_beats(evidence, bound) { 1 } else { -1 };
+                *latest = text;
             }
         }
         let delayed = now.iter().filter_map(|evidence| {
             let delay = self.delays.iter().find(|delay| delay.link == evidence.link)?;
             Some((evidence, delay.min))
         });
-        let times = conclusive_delays(delayed).map_err(|mut failure| {
-            (self.slow, self.times) = (0, Vec::new());
-            self.too_fast += 1;
-            failure.mismatches = self.too_fast;
-            failure
-        })?;
+        let times = match conclusive_delays(delayed) {
+            Ok(times) => times,
+            Err(mut failure) => {
+                // A byte that was too fast refutes the earlier attempts.
+                self.slow = 0;
+                self.times.clear();
+                self.too_fast += 1;
+                failure.mismatches = self.too_fast;
+                return Err(failure);
+            }
+        };
         self.too_fast = 0;
         self.slow += usize::from(!times.is_empty());
         self.times.extend(times);
@@ -256,14 +270,14 @@ impl DelayTracker {
                 self.slow
             )));
         }
-        let late = || self.late.iter().filter(|(_, (score, _))| *score > 0);
-        let Some((_, (_, observed))) = late().next() else {
+        let late: Vec<_> = self.late.iter().filter(|(_, (score, _))| *score > 0).collect();
+        let Some((_, (_, observed))) = late.first() else {
             return Ok(());
         };
         Err(ProbeFailure {
             observed: observed.clone(),
             mismatches: u32::from(self.highest_score() >= CONCLUSIVE_SCORE),
-            collateral: endpoints_by_count(late().map(|(link, _)| link)),
+            collateral: endpoints_by_count(late.iter().map(|(link, _)| *link)),
         })
     }
 }

@@ -16,8 +16,10 @@ impl Prober {
         for &operation in &fault.operations {
             let sample = self.ops.disks()?.probe_disk(node, operation).await?;
             let is_too_fast = sample.fastest < fault.latency;
-            let missing_error = fault.error.filter(|_| sample.failures == 0);
-            let missing_failures = missing_error.map(|(_, percent)| sample.attempts * u32::from(percent) / 100);
+            let missing_failures = match fault.error {
+                Some((_, percent)) if sample.failures == 0 => Some(sample.attempts * u32::from(percent) / 100),
+                _ => None,
+            };
             let evidence = Evidence::DiskIo {
                 node: node.to_owned(),
                 operation,

@@ -87,21 +87,18 @@ impl Prober {
         timeout: Ms,
     ) -> Result<(usize, Option<Evidence>), ProbeFailure> {
         let bounds: BTreeMap<LinkId, Ms> = sample_evenly(links, MAX_LINKS).into_iter().collect();
-        let is_slow = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| {
-            let bound = bounds.get(link).filter(|bound| **bound >= MIN_MEASURABLE_DELAY);
-            first_byte.is_none_or(|time| bound.is_some_and(|bound| time >= *bound))
-        };
         let mut missing: Vec<LinkId> = bounds.keys().cloned().collect();
         // Two round trips, in case the node needs a handshake first.
         let transit = Ms(4 * latency.0);
-        let (mut attempts, mut byte_timeout) = (Attempts::new(timeout + transit + transit), FIRST_BYTE_TIMEOUT);
+        let mut attempts = Attempts::new(timeout + transit + transit);
+        let mut byte_timeout = FIRST_BYTE_TIMEOUT;
         let mut has_reachable_target = false;
         let mut baselines = Baselines::default();
         let failure = loop {
             let failure = match self.probe_links(&missing, byte_timeout + transit, true).await {
                 Ok(mut slow) => {
                     baselines.add_and_raise_to_median(&mut slow);
-                    slow.retain(is_slow);
+                    slow.retain(|evidence| is_slow(evidence.first_byte, bounds.get(&evidence.link).copied()));
                     missing = slow.iter().map(|evidence| evidence.link.clone()).collect();
                     has_reachable_target = slow
                         .iter()
@@ -173,26 +170,38 @@ impl Baselines {
 /// Converts the results for links that should work, but delivered their first byte late or not within `byte_timeout`,
 /// into a probe failure. Returns `None` if `slow` is empty.
 fn explain_slow_links(slow: &[LinkEvidence], byte_timeout: Ms) -> Option<ProbeFailure> {
-    let describe = |LinkEvidence { link, first_byte, .. }: &LinkEvidence| match first_byte {
-        None => format!("no bytes arrived from {} to {}", link.to, link.from),
-        Some(time) => format!("latency is still {time} from {} to {}", link.to, link.from),
-    };
-    let impaired = || slow.iter().filter(|evidence| is_caused_by_link(evidence, byte_timeout));
-    if let Some(first) = impaired().next() {
+    let impaired: Vec<_> = slow
+        .iter()
+        .filter(|evidence| is_caused_by_link(evidence, byte_timeout))
+        .collect();
+    if let Some(first) = impaired.first() {
         return Some(ProbeFailure {
-            collateral: endpoints_by_count(impaired().map(|evidence| &evidence.link)),
-            ..ProbeFailure::mismatch(describe(first))
+            collateral: endpoints_by_count(impaired.iter().map(|evidence| &evidence.link)),
+            ..ProbeFailure::mismatch(describe_slow_link(first))
         });
     }
     let first @ LinkEvidence { link, .. } = slow.first()?;
     Some(ProbeFailure::inconclusive(match first.first_byte.or(first.baseline) {
-        Some(_) => describe(first) + ", but a direct connection was slow too, so the host may be too busy",
+        Some(_) => describe_slow_link(first) + ", but a direct connection was slow too, so the host may be too busy",
         None => format!(
             "the TCP port `{}` of {} sends no data, even on a direct connection; if the node waits for the client to \
              send first, set the port's `handshake` to data that it responds to",
             link.port, link.to
         ),
     }))
+}
+
+fn describe_slow_link(LinkEvidence { link, first_byte, .. }: &LinkEvidence) -> String {
+    match first_byte {
+        None => format!("no bytes arrived from {} to {}", link.to, link.from),
+        Some(time) => format!("latency is still {time} from {} to {}", link.to, link.from),
+    }
+}
+
+/// Whether the first byte never arrived, or missed a `bound` that is high enough to measure.
+fn is_slow(first_byte: Option<Ms>, bound: Option<Ms>) -> bool {
+    let Some(time) = first_byte else { return true };
+    bound.is_some_and(|bound| bound >= MIN_MEASURABLE_DELAY && time >= bound)
 }
 
 /// Returns whether the link itself made the first byte late or lost. If a direct connection (the baseline) was much
@@ -232,8 +241,10 @@ fn check_no_traffic(before: &[LinkEvidence], now: &[LinkEvidence]) -> Result<(),
 /// first connection whose counter grew; `None` if no counter grew or a reading is missing.
 fn bytes_received(before: &Option<BTreeMap<u16, u64>>, now: &Option<BTreeMap<u16, u64>>) -> Option<u64> {
     let before = before.as_ref()?;
-    let growth = |(port, bytes): (&u16, &u64)| bytes.saturating_sub(before.get(port).copied().unwrap_or(0));
-    now.as_ref()?.iter().map(growth).find(|bytes| *bytes > 0)
+    now.as_ref()?
+        .iter()
+        .map(|(port, bytes)| bytes.saturating_sub(before.get(port).copied().unwrap_or(0)))
+        .find(|growth| *growth > 0)
 }
 
 #[cfg(test)]

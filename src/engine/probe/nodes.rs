@@ -8,9 +8,7 @@ use trialnet_model::fault::misbehave;
 use trialnet_model::fault::volume::VolumeEvidence;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::record::evidence::{Evidence, RpcState};
-use trialnet_model::record::process::{
-    ComponentState, ExecutionState, NodeState, Replacement, StressEvidence, StressUsage,
-};
+use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState, Replacement, StressEvidence};
 use trialnet_model::{Ms, NodeName, Stress, format_size};
 use trialnet_tasks::try_join_all;
 
@@ -152,15 +150,19 @@ impl Prober {
     /// container may allocate memory or disk space slowly, so the timeout restarts as long as usage keeps growing.
     pub(crate) async fn verify_stress(&self, node: &str, fault: &str, requested: Stress, timeout: Ms) -> Probed {
         let stressors = self.ops.stressors()?;
-        let (mut attempts, mut peak, mut growing) = (Attempts::new(timeout), None, false);
+        let mut attempts = Attempts::new(timeout);
+        let mut peak = None;
+        let mut growing = false;
         loop {
             let measured = stressors.probe_stress(node, fault).await.map_err(ProbeFailure::from);
             let checked = measured.and_then(|measured| {
                 let progress = stress_progress(&measured, requested);
                 growing |= peak.is_some_and(|peak| progress > peak);
                 peak = peak.max(Some(progress));
-                let check = |evidence| check_stress(node, evidence, requested);
-                measured.iter().map(check).collect::<Probed>()
+                measured
+                    .iter()
+                    .map(|evidence| check_stress(node, evidence, requested))
+                    .collect::<Probed>()
             });
             let Err(failure) = checked else { return checked };
             if let Err(failure) = attempts.retry(failure).await {
@@ -185,7 +187,8 @@ impl Prober {
 
     /// Checks that a node's volume is read-only or writable, by its mount flags and by creating a file.
     pub(crate) async fn check_volume(&self, node: &str, read_only: bool) -> Probed {
-        let check = |VolumeEvidence { component, observed }| {
+        let mut evidence = Vec::new();
+        for VolumeEvidence { component, observed } in self.ops.mounts()?.probe_volume(node).await? {
             if observed.read_only != read_only || observed.write_error.is_some() != read_only {
                 return Err(ProbeFailure::mismatch(format!(
                     "the volume in {component} of {node} is mounted {}, and {}",
@@ -193,14 +196,13 @@ impl Prober {
                     observed.write_error.as_deref().unwrap_or("a file can be created"),
                 )));
             }
-            Ok(Evidence::Volume {
+            evidence.push(Evidence::Volume {
                 node: node.to_owned(),
                 component,
                 write_error: observed.write_error,
-            })
-        };
-        let volumes = self.ops.mounts()?.probe_volume(node).await?;
-        volumes.into_iter().map(check).collect()
+            });
+        }
+        Ok(evidence)
     }
 
     /// Checks that a lookup from a node's pod has the result of `fault` if it `is_active`, and otherwise another one.
@@ -216,10 +218,10 @@ impl Prober {
             // This fault drops no response, so the name server or a NetworkPolicy engine was slow.
             return Err(ProbeFailure::inconclusive(evidence.to_string()));
         }
-        match (result == fault.result) == is_active {
-            true => Ok(vec![evidence]),
-            false => Err(ProbeFailure::mismatch(evidence.to_string())),
+        if (result == fault.result) != is_active {
+            return Err(ProbeFailure::mismatch(evidence.to_string()));
         }
+        Ok(vec![evidence])
     }
 
     /// Waits until all components of a node run and it responds, or until a service is ready. Calls `on_down` whenever
@@ -255,24 +257,22 @@ impl Prober {
         before: &NodeState,
         timeout: Ms,
     ) -> Result<(Vec<Evidence>, String), StartFailure> {
-        let is_target = |now: &ComponentState| component.is_none_or(|name| name == now.name);
-        let has_restarted = |now: &ComponentState| {
-            let mut old = before.components.iter();
-            !old.any(|old| old.name == now.name && now.generation <= old.generation)
-        };
-        let is_old = |now: &&ComponentState| is_target(now) && !has_restarted(now);
-        // A target was started, so it is gone only if it has exited on its own.
-        let has_exited =
-            |now: &&ComponentState| now.run == ExecutionState::Gone || (!is_target(now) && has_restarted(now));
         let outcome = poll_until(timeout, || async {
             let state = self.ops.nodes.state(node).await?;
-            if let Some(old) = state.components.iter().find(is_old) {
+            let is_target = |now: &ComponentState| component.is_none_or(|name| name == now.name);
+            let mut targets = state.components.iter().filter(|now| is_target(now));
+            if let Some(old) = targets.find(|now| !has_restarted(now, before)) {
                 return Err(ProbeFailure::mismatch(format!(
                     "{} of {node} has not restarted (start count {})",
                     old.name, old.generation
                 )));
             }
-            if let Some(exited) = state.components.iter().find(has_exited) {
+            // A target was started, so it is gone only if it has exited on its own.
+            let exited = state
+                .components
+                .iter()
+                .find(|now| now.run == ExecutionState::Gone || (!is_target(now) && has_restarted(now, before)));
+            if let Some(exited) = exited {
                 return Ok(Err(StartFailure::Exited {
                     node: node.to_owned(),
                     component: exited.name.clone(),
@@ -413,10 +413,20 @@ fn processes(node: &str, observed: &NodeState, state: ExecutionState, rpc: Optio
 /// requested amount.
 fn stress_progress(observed: &[StressEvidence], requested: Stress) -> u64 {
     let percent = requested.fill.map_or(0, |fill| fill.percent);
-    let steps =
-        |observed: StressUsage| (observed.memory.min(requested.memory) >> 20) + u64::from(observed.full.min(percent));
-    let usages = observed.iter().filter_map(|evidence| evidence.observed);
-    usages.map(steps).sum()
+    let mut progress = 0;
+    for usage in observed.iter().filter_map(|evidence| evidence.observed) {
+        let mebibytes = usage.memory.min(requested.memory) >> 20;
+        progress += mebibytes + u64::from(usage.full.min(percent));
+    }
+    progress
+}
+
+/// Whether a component has started again since the node had the state `before`.
+fn has_restarted(now: &ComponentState, before: &NodeState) -> bool {
+    !before
+        .components
+        .iter()
+        .any(|old| old.name == now.name && now.generation <= old.generation)
 }
 
 /// Checks that the measured usage of a stressor is as requested.
@@ -497,6 +507,8 @@ fn describe_location(component: &ComponentState) -> String {
 
 #[cfg(test)]
 mod tests {
+    use trialnet_model::record::process::StressUsage;
+
     use super::*;
 
     #[test]

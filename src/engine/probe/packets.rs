@@ -36,14 +36,17 @@ impl Prober {
             SampleSize::Full => flows.iter().map(|flow| datagram_count(flow.loss)).max().unwrap_or(0),
             SampleSize::Quick => QUICK_DATAGRAMS,
         };
-        let is_measurable = |loss| loss > 0.0 && (samples == SampleSize::Full || loss > tolerance(loss, count));
         let max = MAX_LOSS_PAIRS / 2;
-        let mut chosen = sample_flows(flows, max, |flow| flow.rate.is_none() && is_measurable(flow.loss));
+        let mut chosen = sample_flows(flows, max, |flow| {
+            let is_measurable = samples == SampleSize::Full || flow.loss > tolerance(flow.loss, count);
+            flow.rate.is_none() && flow.loss > 0.0 && is_measurable
+        });
         chosen.extend(sample_flows(flows, max, is_unimpaired));
         if chosen.is_empty() {
             return Ok(Vec::new());
         }
-        let (mut attempts, mut spread) = (Attempts::new(timeout), None);
+        let mut attempts = Attempts::new(timeout);
+        let mut spread = None;
         loop {
             let results = self.send_burst(&chosen, ProbeBurst { count, size: 0, spread }).await;
             if results.as_ref().is_err_and(|error| error.code() == InfraCode::Prober) {
@@ -128,7 +131,8 @@ impl Prober {
                 size: 0,
                 spread: None,
             };
-            let (mut packets, mut affected) = (0, 0);
+            let mut packets = 0;
+            let mut affected = 0;
             let results = if anomaly == PacketAnomaly::Corrupt {
                 let _exclusive = self.burst_lock.write().await;
                 self.send_burst_with_lock_held(&chosen, burst).await?
@@ -213,29 +217,34 @@ struct FlowRange {
     rate: (Option<u64>, Option<u64>),
 }
 
+impl FlowRange {
+    /// Returns the smallest range that includes both ranges.
+    fn union(self, other: Self) -> Self {
+        Self {
+            loss: (self.loss.0.min(other.loss.0), self.loss.1.max(other.loss.1)),
+            // Unlimited ranks above any limit.
+            rate: (
+                std::cmp::min_by_key(self.rate.0, other.rate.0, |rate| rate.unwrap_or(u64::MAX)),
+                std::cmp::max_by_key(self.rate.1, other.rate.1, |rate| rate.unwrap_or(u64::MAX)),
+            ),
+        }
+    }
+}
+
 fn flow_range<'a>(
     states: impl IntoIterator<Item = &'a Vec<PacketShape>>,
     PacketShape { from, to, .. }: &PacketShape,
 ) -> FlowRange {
-    let of = |shapes: &Vec<PacketShape>| {
-        let shape = shapes.iter().find(|shape| (&shape.from, &shape.to) == (from, to));
-        let (loss, rate) = shape.map_or((0.0, None), |shape| (shape.effective_loss(), shape.rate));
+    let ranges = states.into_iter().map(|shapes| {
+        let shape = shapes.iter().find(|shape| shape.from == *from && shape.to == *to);
+        let loss = shape.map_or(0.0, PacketShape::effective_loss);
+        let rate = shape.and_then(|shape| shape.rate);
         FlowRange {
             loss: (loss, loss),
             rate: (rate, rate),
         }
-    };
-    // Unlimited ranks above any limit.
-    let rank = |rate: &Option<u64>| rate.unwrap_or(u64::MAX);
-    let all = states.into_iter().map(of);
-    all.reduce(|one, other| FlowRange {
-        loss: (one.loss.0.min(other.loss.0), one.loss.1.max(other.loss.1)),
-        rate: (
-            std::cmp::min_by_key(one.rate.0, other.rate.0, rank),
-            std::cmp::max_by_key(one.rate.1, other.rate.1, rank),
-        ),
-    })
-    .unwrap_or_default()
+    });
+    ranges.reduce(FlowRange::union).unwrap_or_default()
 }
 
 /// Returns how far the measured packet loss may differ from the requested `loss` when `count` packets are sent.
@@ -268,7 +277,8 @@ fn check_loss(packets: u32, results: &[(FlowRange, PacketEvidence)]) -> Probed {
         let share = 1.0 - f64::from(evidence.received) / f64::from((*sent).max(1));
         let (least, most) = range.loss;
         let requested = (permille(least), permille(most));
-        let (below, above) = (tolerance(least, *sent), tolerance(most, *sent));
+        let below = tolerance(least, *sent);
+        let above = tolerance(most, *sent);
         if share < least - below || share > most + above {
             return Err(ProbeFailure::mismatch(format!(
                 "{:.1} % of {sent} packets from {from} to {to} were lost, but {} (± {:.1}) was requested",
@@ -279,13 +289,16 @@ fn check_loss(packets: u32, results: &[(FlowRange, PacketEvidence)]) -> Probed {
         }
         by_request.entry(requested).or_default().push(share);
     }
-    let summarize = |(requested_permille, shares): (_, Vec<f64>)| Evidence::Loss {
-        packets,
-        directions: shares.len(),
-        lost_permille: permille(shares.iter().sum::<f64>() / shares.len() as f64),
-        requested_permille,
-    };
-    Ok(by_request.into_iter().map(summarize).collect())
+    let mut evidence = Vec::new();
+    for (requested_permille, shares) in by_request {
+        evidence.push(Evidence::Loss {
+            packets,
+            directions: shares.len(),
+            lost_permille: permille(shares.iter().sum::<f64>() / shares.len() as f64),
+            requested_permille,
+        });
+    }
+    Ok(evidence)
 }
 
 /// Checks that between a third and twice the `requested` share of packets had the `anomaly`, and returns their number.
@@ -295,12 +308,15 @@ fn check_loss(packets: u32, results: &[(FlowRange, PacketEvidence)]) -> Probed {
 fn check_anomaly(anomaly: PacketAnomaly, requested: f64, evidence: &PacketEvidence) -> Result<u32, ProbeFailure> {
     let PacketEvidence { from, to, sent, .. } = evidence;
     let affected = evidence.anomalies.get(&anomaly).copied().unwrap_or(0);
-    let share = |count: u32| f64::from(count) / f64::from((*sent).max(1));
-    let allowed = requested * share(evidence.received).powi(2) / 3.0..=2.0 * requested + 0.003;
-    if allowed.contains(&share(affected)) && (affected > 0 || requested <= 0.0) {
+    let total = f64::from((*sent).max(1));
+    let received_share = f64::from(evidence.received) / total;
+    let affected_share = f64::from(affected) / total;
+    let allowed = requested * received_share.powi(2) / 3.0..=2.0 * requested + 0.003;
+    if allowed.contains(&affected_share) && (affected > 0 || requested <= 0.0) {
         return Ok(affected);
     }
-    let (anomaly, percent) = (anomaly.as_str(), requested * 100.0);
+    let anomaly = anomaly.as_str();
+    let percent = requested * 100.0;
     Err(ProbeFailure::mismatch(format!(
         "{affected} of {sent} packets from {from} to {to} were {anomaly}, but {percent:.1} % was requested"
     )))
@@ -325,10 +341,10 @@ fn flood(rate: u64) -> ProbeBurst {
 
 /// Returns the bytes sent, the bytes received, and the bytes that `limit` allows during the measurement.
 fn volumes(evidence: &PacketEvidence, burst: ProbeBurst, limit: u64) -> (u64, u64, u64) {
-    let bytes = |count: u32| u64::from(count) * u64::from(burst.size + DATAGRAM_HEADERS);
+    let datagram_size = u64::from(burst.size + DATAGRAM_HEADERS);
     (
-        bytes(evidence.sent),
-        bytes(evidence.received),
+        u64::from(evidence.sent) * datagram_size,
+        u64::from(evidence.received) * datagram_size,
         rate_burst(limit) + limit / 8 * evidence.counted.0 / 1000,
     )
 }

@@ -5,7 +5,7 @@ use trialnet_model::plan::secrets::Secrets;
 use trialnet_model::plan::service::{Readiness, Service};
 use trialnet_model::record::RpcFailure::{Broken, InvalidResponse, Timeout};
 use trialnet_model::record::process::START_MARKER;
-use trialnet_rpc::{Connection, RpcError};
+use trialnet_rpc::Connection;
 use trialnet_template::Variables;
 
 use super::{ProbeFailure, Prober};
@@ -29,9 +29,12 @@ impl Prober {
             // A port-forward accepts every connection, so only a request shows whether the pod refuses it.
             Some(Readiness::Port(port)) => {
                 let response = probe.connection.send(&Request::get(port, "/"), &probe.variables).await;
-                let is_open = |error: &RpcError| matches!(error.to_failure().0, InvalidResponse | Broken | Timeout);
-                let error = response.err().filter(|error| !is_open(error));
-                error.map(|error| format!("port `{port}` accepts no connection: {error}"))
+                match response {
+                    Err(error) if !matches!(error.to_failure().0, InvalidResponse | Broken | Timeout) => {
+                        Some(format!("port `{port}` accepts no connection: {error}"))
+                    }
+                    _ => None,
+                }
             }
             Some(Readiness::Request(request)) => {
                 let response = probe.connection.send(request, &probe.variables).await;
@@ -46,7 +49,9 @@ impl Prober {
                 (!current.any(|line| line.contains(text))).then(|| format!("it has logged no line with \"{text}\""))
             }
         };
-        let failure = reason.map(|reason| ProbeFailure::mismatch(format!("{name} is not ready: {reason}")));
-        failure.map_or(Ok(()), Err)
+        match reason {
+            Some(reason) => Err(ProbeFailure::mismatch(format!("{name} is not ready: {reason}"))),
+            None => Ok(()),
+        }
     }
 }
