@@ -7,7 +7,6 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
-use trialnet_judge::Judge;
 use trialnet_model::{Ms, NodeName};
 use trialnet_rpc::{RefusalKind, Rpc, RpcError};
 
@@ -49,9 +48,9 @@ impl BlockFollower {
             last: network.quorum_height().await,
             sender,
         };
-        network.spawn(network.engine.wait_for(move |judge: &Judge| {
+        network.spawn(network.engine.wait_for_condition(move |judge| {
             queue.extend_to(judge.view().quorum_height());
-            queue.sender.is_closed().then_some(())
+            queue.sender.is_closed()
         }));
         Self {
             network: Arc::clone(network),
@@ -72,11 +71,11 @@ impl BlockFollower {
         F: Future<Output = Result<T, RpcError>>,
     {
         let mut nodes = self.nodes.clone();
-        let without_lagging = move |judge: &Judge| {
+        let at_height = self.network.engine.query(move |judge| {
             nodes.retain(|node| judge.view().height(node) >= Some(height));
             nodes
-        };
-        let mut unasked = self.network.engine.query(without_lagging).await.into_iter();
+        });
+        let mut unasked = at_height.await.into_iter();
         let mut pending = FuturesUnordered::new();
         let mut failures = 0;
         while failures < MAX_FAILURES {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tokio::time::sleep;
-use trialnet_judge::{Debt, Judge};
+use trialnet_judge::Debt;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::FINALITY_BLOCKS;
 use trialnet_model::record::tx::UncommittedTx;
@@ -39,11 +39,12 @@ pub(crate) async fn accepted_now(network: &Network, node: &NodeName, hash: &str)
 /// Whether the chain still has time for a tracked transaction.
 async fn has_open_debt(network: &Network) -> bool {
     let uncommitted = network.txs.uncommitted();
-    let is_any_open = move |judge: &Judge| {
-        let mut steps = uncommitted.iter();
-        steps.any(|(id, txs)| txs.iter().rev().any(|tx| judge.debt(id, tx) == Debt::Open))
-    };
-    network.engine.query(is_any_open).await
+    let is_any_open = network.engine.query(move |judge| {
+        uncommitted
+            .iter()
+            .any(|(id, txs)| txs.iter().rev().any(|tx| judge.debt(id, tx) == Debt::Open))
+    });
+    is_any_open.await
 }
 
 /// Waits until each tracked transaction is final, overdue or not owed.
@@ -63,8 +64,10 @@ pub(crate) async fn wait_for_commits(network: &Network) {
 pub(crate) async fn count_follow_ups(network: &Network, load: &Load, sample: &LoadSample) -> usize {
     let id = load.id.clone();
     let txs = network.txs.uncommitted().remove(&id).unwrap_or_default();
-    let classify = move |judge: &Judge| txs.into_iter().map(|tx| (judge.debt(&id, &tx), tx)).collect();
-    let debts: Vec<_> = network.engine.query(classify).await;
+    let debts: Vec<_> = network
+        .engine
+        .query(move |judge| txs.into_iter().map(|tx| (judge.debt(&id, &tx), tx)).collect())
+        .await;
     let mut needed = 0;
     for (debt, tx) in debts {
         match debt {

@@ -9,7 +9,6 @@ use futures::future::join;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use trialnet_judge::Judge;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{FINALITY_BLOCKS, SAMPLE_RATE};
@@ -154,8 +153,10 @@ impl LoadSample {
                 if tx.code == 0 {
                     let after = Ms::from(begun.elapsed());
                     network.engine.record(Record::Committed { id, after });
-                    let newest = |last: &mut Ms| *last = debt.accepted.max(*last);
-                    newest(lock(&self.last_committed).entry(node.clone()).or_default());
+                    lock(&self.last_committed)
+                        .entry(node.clone())
+                        .and_modify(|last| *last = debt.accepted.max(*last))
+                        .or_insert(debt.accepted);
                     self.first_commit.cancel();
                     self.failures.store(0, Ordering::Relaxed);
                     return;
@@ -183,13 +184,11 @@ impl LoadSample {
 /// Waits until a node reports a finalized height above `height`, and returns it; `None` after [`TRACK_TIMEOUT`].
 async fn wait_for_finalized_above(network: &Network, node: &NodeName, height: u64) -> Option<u64> {
     let node = node.clone();
-    let above = move |judge: &Judge| {
-        judge
-            .view()
-            .finalized_height(&node)
-            .filter(|finalized| *finalized > height)
-    };
-    network.engine.wait_within(TRACK_TIMEOUT, above).await
+    let finalized = network.engine.wait_within(TRACK_TIMEOUT, move |judge| {
+        let finalized = judge.view().finalized_height(&node)?;
+        (finalized > height).then_some(finalized)
+    });
+    finalized.await
 }
 
 /// Limits the lookups of transactions on one node.
@@ -231,7 +230,8 @@ impl Sampler {
 
     /// Returns whether the next transaction of the node with this index is selected.
     fn select(&mut self, node: usize) -> bool {
-        let (round, position) = (self.accepted[node] / self.every, self.accepted[node] % self.every);
+        let round = self.accepted[node] / self.every;
+        let position = self.accepted[node] % self.every;
         self.accepted[node] += 1;
         // The position moves in each round, so that the sample does not fall into step with a periodic loss.
         position == (node * self.every / self.accepted.len() + round) % self.every

@@ -22,8 +22,8 @@ const HEDGE_DELAY: Ms = Ms(200);
 /// Starts recording the participants of new blocks, if the chain shows them and the nodes' keys are known.
 pub(crate) fn start_following_participation(network: &Arc<Network>) {
     let plan = &network.plan;
-    let is_shown = |series| network.rpc.values().all(|rpc| rpc.shows(series));
-    let (proposers, signers) = (is_shown(BuiltinSeries::Proposed), is_shown(BuiltinSeries::Signed));
+    let proposers = network.rpc.values().all(|rpc| rpc.shows(BuiltinSeries::Proposed));
+    let signers = network.rpc.values().all(|rpc| rpc.shows(BuiltinSeries::Signed));
     if !proposers && !signers {
         return;
     }

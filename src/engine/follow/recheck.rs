@@ -226,9 +226,12 @@ impl<'a> MissingTxs<'a> {
                 lock(&network.txs.expiring_nodes).insert(node.clone());
             }
             let is_expiring = lock(&network.txs.expiring_nodes).contains(node);
-            let (name, oldest) = (node.clone(), self.oldest_indexed);
-            let is_from_before_start = move |judge: &Judge| judge.view().has_started_after(&name, oldest);
-            let has_kept_entries = network.engine.query(is_from_before_start).await;
+            let name = node.clone();
+            let oldest = self.oldest_indexed;
+            let has_kept_entries = network
+                .engine
+                .query(move |judge| judge.view().has_started_after(&name, oldest))
+                .await;
             if is_expiring || has_kept_entries || self.has_expired(hash, height).await? {
                 return Some(false);
             }
@@ -263,7 +266,9 @@ impl<'a> MissingTxs<'a> {
             let witnesses = engine.query(move |judge| list_witnesses(judge, height)).await;
             let lookups = witnesses.iter().map(|witness| self.network.rpc[&witness.node].tx(hash));
             let lookups = join_all(lookups).await;
-            let (mut is_indexed, mut has_expired, mut is_unknown) = (false, self.has_kept_running, false);
+            let mut is_indexed = false;
+            let mut has_expired = self.has_kept_running;
+            let mut is_unknown = false;
             for (witness, lookup) in witnesses.iter().zip(lookups) {
                 match lookup {
                     // The entry of a node that stays behind is not old enough to expire.
@@ -272,11 +277,13 @@ impl<'a> MissingTxs<'a> {
                     Err(_) => is_unknown = true,
                 }
             }
-            match (is_indexed, is_overdue) {
-                (false, _) => return (!is_unknown).then_some(has_expired),
-                (true, true) => return Some(false),
-                (true, false) => sleep(self.network.plan.poll_interval().duration()).await,
+            if !is_indexed {
+                return if is_unknown { None } else { Some(has_expired) };
             }
+            if is_overdue {
+                return Some(false);
+            }
+            sleep(self.network.plan.poll_interval().duration()).await;
         }
     }
 }

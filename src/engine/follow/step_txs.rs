@@ -57,26 +57,14 @@ pub(crate) async fn start_tracking(network: &Arc<Network>, id: &str, node: NodeN
 
 /// Polls a node until it reports the transaction as final, and then keeps checking that the node has not lost it.
 async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeName, rpc: Rpc) {
-    let has_own_lookup = network
-        .plan
-        .network
-        .queries()
-        .is_some_and(|queries| queries.tx.is_some());
-    let record_lookup = |error| {
-        let node = node.clone();
-        record_tx(&network, &id, TxEvent::Lookup { node, error });
-    };
+    let queries = network.plan.network.queries();
+    let has_own_lookup = queries.is_some_and(|queries| queries.tx.is_some());
     // An earlier run of the chain may have committed the same bytes.
     let is_continued = network.plan.saved_plan().is_some();
     let ready_height = network.engine.query(|judge| judge.view().ready_height()).await;
-    let is_of_this_run = |tx: &Committed| !is_continued || tx.height > ready_height;
     let mut committed = None;
     // When the process that last found the transaction was started.
     let mut found_by = None;
-    let read_process_start = || {
-        let node = node.clone();
-        network.engine.query(move |judge| judge.view().process_started(&node))
-    };
     let mut unusable_since = None;
     let mut is_failing = false;
     loop {
@@ -87,40 +75,42 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
             if committed.is_none() {
                 is_failing = true;
                 let error = Some("no block is final while the network may be split; heal it first".to_owned());
-                record_lookup(error);
+                record_lookup(&network, &id, &node, error);
             }
             network
                 .engine
-                .wait_for(|judge| (!judge.view().may_be_separated()).then_some(()))
+                .wait_for_condition(|judge| !judge.view().may_be_separated())
                 .await;
         }
-        let process = read_process_start().await;
-        let found = rpc.tx(&hash).await.map(|tx| tx.filter(is_of_this_run));
+        let process = process_started(&network, &node).await;
+        let found = match rpc.tx(&hash).await {
+            Ok(Some(tx)) if is_continued && tx.height <= ready_height => Ok(None),
+            found => found,
+        };
         if matches!(found, Ok(Some(_))) {
             found_by = process;
         }
         // The lookup of a chain definition can be wrong, and must not make the transaction look uncommitted.
-        let unusable = found
-            .as_ref()
-            .err()
-            .filter(|error| has_own_lookup && is_unusable(error));
-        unusable_since = unusable.map(|_| unusable_since.unwrap_or_else(Instant::now));
-        if let Some((error, since)) = unusable.zip(unusable_since)
-            && since.elapsed() > LOOKUP_TIMEOUT.duration()
+        if has_own_lookup
+            && let Err(error) = &found
+            && is_unusable(error)
         {
-            let failure = InfraError::new(InfraCode::Rpc, format!("cannot look up the transaction {id}: {error}"));
-            let help = "correct `tx` in the definition's `[queries]`";
-            return network.engine.record(failure.on_node(node).with_help(help));
+            if unusable_since.get_or_insert_with(Instant::now).elapsed() > LOOKUP_TIMEOUT.duration() {
+                let failure = InfraError::new(InfraCode::Rpc, format!("cannot look up the transaction {id}: {error}"));
+                let help = "correct `tx` in the definition's `[queries]`";
+                return network.engine.record(failure.on_node(node).with_help(help));
+            }
+        } else {
+            unusable_since = None;
         }
         // A lookup that fails does not show that the transaction is uncommitted.
-        let error = found
-            .as_ref()
-            .err()
-            .filter(|error| !matches!(error, RpcError::NotFinal(_)))
-            .map(RpcError::to_string);
+        let error = match &found {
+            Ok(_) | Err(RpcError::NotFinal(_)) => None,
+            Err(error) => Some(error.to_string()),
+        };
         if error.is_some() != is_failing {
             is_failing = error.is_some();
-            record_lookup(error);
+            record_lookup(&network, &id, &node, error);
         }
         match found {
             Ok(Some(tx @ Committed { height, code, .. }))
@@ -134,7 +124,7 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
             // A node that was wiped or has not caught up does not know it either, so only one that had it counts.
             Ok(None) if let Some((height, _)) = committed => {
                 let mut missing = MissingTxs::new(&network, &node);
-                missing.has_kept_running = found_by == read_process_start().await;
+                missing.has_kept_running = found_by == process_started(&network, &node).await;
                 match missing.is_lost(&hash, height).await {
                     Some(true) => {
                         committed = None;
@@ -151,6 +141,21 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
         let wait = if is_imminent { POLL_INTERVAL } else { RECHECK_INTERVAL };
         tokio::time::sleep(wait.duration()).await;
     }
+}
+
+/// Records that the lookups on a node have begun to fail with `error` or, with `None`, work again.
+fn record_lookup(network: &Network, id: &str, node: &NodeName, error: Option<String>) {
+    let node = node.clone();
+    record_tx(network, id, TxEvent::Lookup { node, error });
+}
+
+/// Returns when the node's current process was started.
+async fn process_started(network: &Network, node: &NodeName) -> Option<Ms> {
+    let node = node.clone();
+    network
+        .engine
+        .query(move |judge| judge.view().process_started(&node))
+        .await
 }
 
 /// Records the result of the step `id`, unless another node has reported all of it. Returns `tx` with the reason for
