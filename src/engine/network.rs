@@ -73,7 +73,8 @@ impl Network {
         let plan = inputs.map_or_else(|| Arc::clone(&plan), |inputs| inputs.complete_plan(&plan).into());
         let addresses = inputs.map(RenderInputs::addresses).unwrap_or_default();
         let outputs = inputs.map(|inputs| inputs.outputs.clone()).unwrap_or_default();
-        let variables = (plan.network.queries()).map(|_| NetworkVariables::new(chain, &plan, &addresses, &outputs));
+        let queries = plan.network.queries();
+        let variables = queries.map(|_| NetworkVariables::new(chain, &plan, &addresses, &outputs));
         for (index, node) in plan.network.nodes.iter().map(|node| node.name.clone()).enumerate() {
             let of_node = variables.as_ref().map(|variables| variables.of_node(index));
             let base = ops.nodes.endpoint(&node, RPC)?;
@@ -172,7 +173,17 @@ impl Network {
 
     /// Returns the addresses at which nodes reach each other. Attached pods have only those that the host reaches.
     pub(crate) fn addresses(&self) -> Addresses {
-        (self.prepared.inputs.as_ref()).map_or_else(|| self.host_addresses(), RenderInputs::addresses)
+        match &self.prepared.inputs {
+            Some(inputs) => inputs.addresses(),
+            None => self.host_addresses(),
+        }
+    }
+
+    /// Waits until a quorum of validators is above `height`. Returns `false` on timeout.
+    pub(crate) async fn grows_above(&self, height: u64, timeout: Ms) -> bool {
+        self.engine
+            .wait_until(timeout, move |judge| judge.view().quorum_height() > height)
+            .await
     }
 
     /// Returns the addresses at which clients on the host reach the nodes, which may be port-forwards or proxies.

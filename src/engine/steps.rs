@@ -91,8 +91,13 @@ const REACHABILITY_TIMEOUT: Ms = Ms::secs(10);
 type Background = AbortOnDropHandle<Result<(), Abort>>;
 
 async fn join_background(id: &str, step: Background) -> Result<(), Abort> {
-    let failed = |error| bug(format!("the background step {id} did not complete: {error}"));
-    step.await.map_err(failed).map_err(Abort::InfraError)?
+    match step.await {
+        Ok(result) => result,
+        Err(error) => {
+            let message = format!("the background step {id} did not complete: {error}");
+            Err(Abort::InfraError(bug(message)))
+        }
+    }
 }
 
 /// Runs steps by passing each action to its component.
@@ -271,13 +276,14 @@ impl StepRunner {
             && !step.continue_on_failure
         {
             let index = step.index;
-            passed = !matches!(
-                self.network.engine.query(move |judge| judge.step_outcome(index)).await,
-                StepOutcome::Failed(_)
-            );
+            let outcome = self.network.engine.query(move |judge| judge.step_outcome(index)).await;
+            passed = !matches!(outcome, StepOutcome::Failed(_));
         }
-        let continues = passed || step.continue_on_failure;
-        continues.ok_or(Abort::Recorded)
+        if passed || step.continue_on_failure {
+            Ok(())
+        } else {
+            Err(Abort::Recorded)
+        }
     }
 
     /// Records the failure of a step. Returns an error, which ends the run, unless the step has `continue_on_failure`.
@@ -299,12 +305,8 @@ impl StepRunner {
                 let expected = format!("{nodes} nodes pass the health check of the upgrade {of} within {within}");
                 let is_upgraded = move |judge: &Judge| judge.view().upgraded_count(&of) >= nodes;
                 if !self.network.engine.wait_until(within, is_upgraded).await {
-                    return Err(StepFailure::unmet(
-                        FindingCode::RunWhen,
-                        expected,
-                        "too few nodes passed the health check",
-                    )
-                    .with_timeout(within));
+                    let observed = "too few nodes passed the health check";
+                    return Err(StepFailure::unmet(FindingCode::RunWhen, expected, observed).with_timeout(within));
                 }
             }
             StartCondition::Height { height, within } => {
@@ -336,31 +338,18 @@ impl StepRunner {
             Action::Fault(fault) => self.inject(step, fault).await?,
             Action::Start { nodes } => {
                 let expected = format!("the started nodes or services ({}) respond", nodes.join(", "));
-                let failed = |error| StepFailure::infra(InfraCode::StartFailed, expected.clone(), error);
-                let node_specs = state_sync_specs(network, nodes);
-                let service_specs = self.services.service_specs(network, nodes);
-                let specs = try_join(node_specs, service_specs).await;
-                let (node_specs, service_specs) = specs.map_err(|error| failed(FaultError::from(error)))?;
-                let specs = [node_specs, service_specs].concat();
-                let present = network.faults.started_nodes();
-                network.faults.start(nodes.clone(), specs).await.map_err(failed)?;
-                for name in nodes.iter().filter(|name| !present.contains(*name)) {
-                    Box::pin(self.services.run_setup(network, name))
-                        .await
-                        .map_err(|error| failed(error.into()))?;
-                }
+                let started = self.start_nodes(nodes).await;
+                started.map_err(|error| StepFailure::infra(InfraCode::StartFailed, expected, error))?;
             }
             Action::Heal { faults } => {
                 let expected = format!("{} healed", faults.join(", "));
-                let failed = |error| StepFailure::infra(InfraCode::RevertFailed, expected, error);
-                self.repeated_faults.heal(network, faults).await.map_err(failed)?;
+                let healed = self.repeated_faults.heal(network, faults).await;
+                healed.map_err(|error| StepFailure::infra(InfraCode::RevertFailed, expected, error))?;
             }
             Action::Remote(remote) => self.coordinator.wait_for_step(&remote.network, step.index).await,
             Action::Mine { node, blocks } => {
-                let failed = |error| StepFailure::infra(InfraCode::Rpc, format!("{node} mines a block"), error);
-                Box::pin(crate::blocks::mine_blocks(network, node, *blocks))
-                    .await
-                    .map_err(failed)?;
+                let mined = Box::pin(crate::blocks::mine_blocks(network, node, *blocks)).await;
+                mined.map_err(|error| StepFailure::infra(InfraCode::Rpc, format!("{node} mines a block"), error))?;
             }
             Action::Wait(duration) => tokio::time::sleep(duration.duration()).await,
             Action::Load(load) => self.loads.run(network, load).await,
@@ -396,6 +385,21 @@ impl StepRunner {
                 Box::pin(upgrade_with_release_note(network, upgrade, upgrading)).await?;
             }
             Action::Membership(membership) => self.validators.change_membership(network, membership).await?,
+        }
+        Ok(())
+    }
+
+    /// Starts nodes or services, and runs the setup of each service that starts for the first time.
+    async fn start_nodes(&self, nodes: &[NodeName]) -> Result<(), FaultError> {
+        let network = &self.network;
+        let node_specs = state_sync_specs(network, nodes);
+        let service_specs = self.services.service_specs(network, nodes);
+        let (mut specs, service_specs) = try_join(node_specs, service_specs).await?;
+        specs.extend(service_specs);
+        let present = network.faults.started_nodes();
+        network.faults.start(nodes.to_vec(), specs).await?;
+        for name in nodes.iter().filter(|name| !present.contains(*name)) {
+            Box::pin(self.services.run_setup(network, name)).await?;
         }
         Ok(())
     }
@@ -447,22 +451,19 @@ impl StepRunner {
         if let Some(proposal) = fault.proposal() {
             return inject_halt(&self.network, fault, proposal).await;
         }
-        let failed = |error: FaultError| {
+        if let Err(error) = self.resolve_and_inject(step, fault).await {
             let expected = format!("the effect of {} ({}) is verified", fault.id, fault.keyword());
-            StepFailure::infra(InfraCode::FaultFailed, expected, error)
-        };
-        let targets = resolve_targets(&self.network, &self.validators, fault)
-            .await
-            .map_err(|error| failed(error.into()))?;
+            return Err(StepFailure::infra(InfraCode::FaultFailed, expected, error));
+        }
+        Box::pin(expect_refusals(&self.network, fault)).await
+    }
+
+    async fn resolve_and_inject(&self, step: &Step, fault: &Fault) -> Result<(), FaultError> {
+        let targets = resolve_targets(&self.network, &self.validators, fault).await?;
         // A background fault must be planned before the next step begins.
         if fault.impact().terminates_processes() && !step.background {
             Box::pin(read_before_stop(&self.network, step, &targets)).await;
         }
-        self.network
-            .faults
-            .inject(fault.clone(), targets)
-            .await
-            .map_err(failed)?;
-        Box::pin(expect_refusals(&self.network, fault)).await
+        self.network.faults.inject(fault.clone(), targets).await
     }
 }

@@ -26,11 +26,8 @@ pub(crate) async fn run_chaos(network: &Network) {
         }
         let id = fault.id.clone();
         let targets = fault.targets.nodes().to_vec();
-        if let Some(reason) = network
-            .engine
-            .query(move |judge| judge.view().budget_conflict(&id))
-            .await
-        {
+        let conflict = network.engine.query(move |judge| judge.view().budget_conflict(&id));
+        if let Some(reason) = conflict.await {
             network
                 .engine
                 .record_fault(&fault.id, FaultState::Skipped, &targets, reason);
@@ -50,15 +47,15 @@ pub(crate) async fn run_chaos(network: &Network) {
     }
     network
         .engine
-        .wait_for(|judge| judge.view().is_chaos_idle().then_some(()))
+        .wait_for_condition(|judge| judge.view().is_chaos_idle())
         .await;
 }
 
 /// Waits until the chaos fault `id` fits the budget, or until only the faults of steps can be in its way.
 async fn wait_for_budget(network: &Network, id: String) {
-    let has_room = network.engine.wait_for(move |judge| {
+    let has_room = network.engine.wait_for_condition(move |judge| {
         let view = judge.view();
-        (view.has_chaos_settled() || view.budget_conflict(&id).is_none()).then_some(())
+        view.has_chaos_settled() || view.budget_conflict(&id).is_none()
     });
     has_room.await;
 }

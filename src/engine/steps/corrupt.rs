@@ -7,7 +7,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest as _, Sha256};
 use trialnet_model::Corrupt;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::fault::volume::{Damage, Digest};
+use trialnet_model::fault::volume::Damage;
 use trialnet_model::record::NodeEvent;
 
 use super::failure::StepFailure;
@@ -29,29 +29,29 @@ async fn corrupt_node(
     Corrupt { id, file, bytes, .. }: &Corrupt,
 ) -> Result<(), InfraError> {
     let volumes = network.ops.volumes()?;
-    let failed = |message: String| Err(InfraError::new(InfraCode::FaultFailed, message));
     let before = volumes.digests(node, file).await?;
-    let seed = |digest: &Digest| format!("{} {id} {node} {}", network.plan.seed, digest.file);
-    let targets = before.iter().filter(|digest| digest.size > 0);
-    let damages: Vec<Damage> = targets
-        .map(|digest| Damage {
+    let mut damages = Vec::new();
+    for digest in before.iter().filter(|digest| digest.size > 0) {
+        let seed = format!("{} {id} {node} {}", network.plan.seed, digest.file);
+        damages.push(Damage {
             file: digest.file.clone(),
             sha256: digest.sha256.clone(),
-            offsets: offsets(&seed(digest), digest.size, *bytes),
-        })
-        .collect();
+            offsets: offsets(&seed, digest.size, *bytes),
+        });
+    }
     if damages.is_empty() {
-        return failed(match before.first() {
+        let message = match before.first() {
             Some(empty) => format!("{} is empty", empty.file),
             None => format!("no file matches {file}"),
-        });
+        };
+        return Err(InfraError::new(InfraCode::FaultFailed, message));
     }
     volumes.corrupt(node, &damages).await?;
     let after = volumes.digests(node, file).await?;
     for Damage { file, sha256, offsets } in damages {
         let now = after.iter().find(|digest| digest.file == file);
         let Some(now) = now.filter(|now| now.sha256 != sha256) else {
-            return failed(format!("{file} is unchanged"));
+            return Err(InfraError::new(InfraCode::FaultFailed, format!("{file} is unchanged")));
         };
         let event = NodeEvent::Damaged {
             file,

@@ -83,29 +83,28 @@ async fn send_operations(network: &Network, target: InputTarget<'_>, load: &Load
     if operations.is_empty() || load.generation != Some(Generation::Random) {
         return;
     }
-    let record = |node: &NodeName, event| {
-        (target.record)(Record::Input {
-            node: node.clone(),
-            event,
-        })
-    };
-    record(
-        &target.nodes[0].0,
-        InputEvent::Kinds(operations.iter().map(|(name, _)| (*name).clone()).collect()),
-    );
-    let send_to = async |(node, rpc): &(NodeName, Rpc)| {
+    let kinds = operations.iter().map(|(name, _)| (*name).clone()).collect();
+    (target.record)(Record::Input {
+        node: target.nodes[0].0.clone(),
+        event: InputEvent::Kinds(kinds),
+    });
+    let senders = target.nodes.iter().map(async |(node, rpc)| {
         let mut rng = SeededRng::new(network.plan.seed, &format!("{} to {node}", load.id));
         let variables = operation_variables(network, node, &format!("arguments of {} to {node}", load.id));
         let mut ticks = ticks_of_node(load, 1.0);
         while let Some((name, operation)) = rng.choose(&operations) {
             ticks.tick().await;
             let variables = variables.clone().with("height", &network.quorum_height().await.into());
-            let error = rpc.connection().send_operation(operation, &variables).await.err();
-            let (kind, error) = ((*name).clone(), error.map(|error| error.to_string()));
-            record(node, InputEvent::Result { kind, error });
+            let sent = rpc.connection().send_operation(operation, &variables).await;
+            let event = InputEvent::Result {
+                kind: (*name).clone(),
+                error: sent.err().map(|error| error.to_string()),
+            };
+            let node = node.clone();
+            (target.record)(Record::Input { node, event });
         }
-    };
-    join_all(target.nodes.iter().map(send_to)).await;
+    });
+    join_all(senders).await;
 }
 
 /// Sends `node` its share of a generated load's reads. Their results do not matter.
@@ -139,24 +138,26 @@ pub(crate) async fn make_nodes_differ(network: &Network) -> ! {
             event,
         });
     }
-    let read = async |node: &trialnet_model::Node| {
-        let nodes = clients_of(network, std::slice::from_ref(&node.name));
-        let record = |record| network.engine.record(record);
-        let target = InputTarget {
-            plan: &network.plan,
-            nodes: &nodes,
-            record: &record,
-        };
-        let from_generator = async {
-            if let Some(generator) = network.chain.capabilities().inputs {
-                let Err(error) = generator.send_reads(target).await;
-                network.engine.record(cannot_generate(error));
-            }
-        };
-        join(from_generator, send_reads(network, &node.name)).await;
-    };
-    join_all(network.plan.network.differing_nodes(Difference::Reads).map(read)).await;
+    let readers = network.plan.network.differing_nodes(Difference::Reads);
+    join_all(readers.map(|node| send_all_reads(network, &node.name))).await;
     pending().await
+}
+
+/// Sends the reads of both the chain's generator and its definition to a node.
+async fn send_all_reads(network: &Network, node: &NodeName) {
+    let nodes = clients_of(network, std::slice::from_ref(node));
+    let target = InputTarget {
+        plan: &network.plan,
+        nodes: &nodes,
+        record: &|record| network.engine.record(record),
+    };
+    let from_generator = async {
+        if let Some(generator) = network.chain.capabilities().inputs {
+            let Err(error) = generator.send_reads(target).await;
+            network.engine.record(cannot_generate(error));
+        }
+    };
+    join(from_generator, send_reads(network, node)).await;
 }
 
 /// Repeats the definition's reads without pause. All connections use the same operation and arguments for a while.
@@ -164,10 +165,12 @@ async fn send_reads(network: &Network, node: &NodeName) {
     let definition = network.chain.definition(&network.plan.network);
     let operations: Vec<_> = definition.operations_of(OperationKind::Read).collect();
     let mut rng = SeededRng::new(network.plan.seed, &format!("reads of {node}"));
-    let (base, program) = (node_variables(network, node), program_of(network, node));
+    let base = node_variables(network, node);
+    let program = program_of(network, node);
     let block_time = network.plan.network.block_time;
     while let Some((name, operation)) = rng.choose(&operations) {
-        let (seed, height) = (rng.below(u64::MAX), network.quorum_height().await);
+        let seed = rng.below(u64::MAX);
+        let height = network.quorum_height().await;
         let responses = AtomicU64::new(0);
         let repeat = async |_| loop {
             let variables = base.clone().for_operation(SeededRng::new(seed, ""), &program, height);
@@ -183,8 +186,11 @@ async fn send_reads(network: &Network, node: &NodeName) {
         let record = async {
             for _ in 0..FOCUS_BLOCKS {
                 sleep(block_time.duration()).await;
-                let (count, subjects) = (responses.swap(0, Ordering::Relaxed), vec![(*name).clone()]);
-                let (node, event) = (node.clone(), InputEvent::Reads { count, subjects });
+                let event = InputEvent::Reads {
+                    count: responses.swap(0, Ordering::Relaxed),
+                    subjects: vec![(*name).clone()],
+                };
+                let node = node.clone();
                 network.engine.record(Record::Input { node, event });
             }
         };
@@ -218,13 +224,11 @@ pub(crate) async fn record_disputed_block(network: &Network) {
     let Some(height) = network.engine.query(Judge::first_disputed_state).await else {
         return;
     };
-    let read = async |(node, rpc): (&NodeName, &Rpc)| Some((node.clone(), rpc.block_txs(height).await.ok()?.txs));
-    if let Some((node, txs)) = join_all(network.permanent_clients().map(read))
-        .await
-        .into_iter()
-        .flatten()
-        .next()
-    {
+    let reads = network.permanent_clients().map(async |(node, rpc)| {
+        let block = rpc.block_txs(height).await.ok()?;
+        Some((node.clone(), block.txs))
+    });
+    if let Some((node, txs)) = join_all(reads).await.into_iter().flatten().next() {
         let event = InputEvent::DisputedBlock { height, txs };
         network.engine.record(Record::Input { node, event });
     }

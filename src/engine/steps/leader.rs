@@ -4,7 +4,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Fault, LEADER_TIMEOUT, Ms, NodeName, Targets};
-use trialnet_rpc::{Leader, Rpc, RpcError};
+use trialnet_rpc::{Leader, RpcError};
 
 use super::membership::ValidatorSet;
 use crate::network::Network;
@@ -52,8 +52,10 @@ pub(super) async fn resolve_targets(
 
 /// Returns the address of the current proposer, as the nodes report it.
 async fn proposer(network: &Network) -> Result<String, LeaderError> {
-    let request = |rpc: Rpc| async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await };
-    let mut responses: FuturesUnordered<_> = network.rpc.values().cloned().map(request).collect();
+    let mut responses = FuturesUnordered::new();
+    for rpc in network.rpc.values() {
+        responses.push(async move { tokio::time::timeout(PROPOSER_TIMEOUT.duration(), rpc.leader()).await });
+    }
     let mut reports = Vec::new();
     let mut error = LeaderError::Unknown;
     while let Some(response) = responses.next().await {
@@ -74,9 +76,10 @@ async fn proposer(network: &Network) -> Result<String, LeaderError> {
 /// Returns the most recent proposer that at least two nodes report, and the number of nodes that report it. This
 /// ignores a single node that is partitioned, lags or lies. If no two nodes agree, the most recent report wins.
 fn agreed_proposer(reports: &[Leader]) -> Option<(&Leader, usize)> {
-    let votes = |leader: &Leader| reports.iter().filter(|other| *other == leader).count();
-    let all = reports.iter().map(|leader| (leader, votes(leader)));
-    all.max_by_key(|(leader, votes)| (*votes > 1, leader.height, leader.round))
+    reports
+        .iter()
+        .map(|leader| (leader, reports.iter().filter(|other| *other == leader).count()))
+        .max_by_key(|(leader, votes)| (*votes > 1, leader.height, leader.round))
 }
 
 #[cfg(test)]

@@ -82,7 +82,9 @@ impl Loads {
         if load.generation.is_some() {
             return Box::pin(send_generated_load(network, load, &self.steps_done)).await;
         }
-        if let Some(workload) = network.chain.workload(&network.plan.network).filter(|_| load.checked) {
+        if load.checked
+            && let Some(workload) = network.chain.workload(&network.plan.network)
+        {
             let checked = Arc::new(CheckedLoad::new(network, load, workload).await);
             lock(&self.checked).push(Arc::clone(&checked));
             return Box::pin(checked.run(&self.steps_done)).await;
@@ -164,8 +166,8 @@ async fn connect_senders(network: &Network, load: &Load) -> Result<Vec<Rpc>, Inf
     };
     let endpoint = clients::connect(network, service, RPC).await?;
     let factory = trialnet_chain::client_factory(network.chain, network.plan.network.queries().cloned());
-    let connect = |_| network.http.node(endpoint.clone(), factory.clone(), RPC_TIMEOUT);
-    Ok((0..SENDERS).map(connect).collect())
+    let senders = (0..SENDERS).map(|_| network.http.node(endpoint.clone(), factory.clone(), RPC_TIMEOUT));
+    Ok(senders.collect())
 }
 
 /// Waits until the `planned` end of a load, if it has one, or until `steps_done` is cancelled.
@@ -180,7 +182,8 @@ pub(crate) async fn wait_for_load_end(planned: Option<Instant>, steps_done: &Can
 /// no such transaction.
 fn due_offset(stage: LoadStage, position: u64) -> Option<Duration> {
     let in_stage = Duration::try_from_secs_f64(position as f64 / stage.rate).ok()?;
-    (stage.from.duration().checked_add(in_stage)).filter(|offset| *offset < stage.to.duration())
+    let offset = stage.from.duration().checked_add(in_stage)?;
+    (offset < stage.to.duration()).then_some(offset)
 }
 
 impl Generator<'_> {
@@ -226,10 +229,10 @@ impl Generator<'_> {
         let Self { network, load, .. } = self;
         let target = sender as usize % load.nodes.len();
         let rpc = &self.senders[sender as usize];
-        let own_turns = || (sender..).step_by(SENDERS as usize);
         for stage in load.stages() {
             let size = ((stage.rate / MAX_UNBATCHED_RATE).ceil() as usize).clamp(1, MAX_BATCH);
-            for offset in own_turns().map_while(|batch| due_offset(stage, batch * size as u64)) {
+            let own_turns = (sender..).step_by(SENDERS as usize);
+            for offset in own_turns.map_while(|batch| due_offset(stage, batch * size as u64)) {
                 let Some(due) = self.wait_until_due(offset).await else {
                     return;
                 };

@@ -6,13 +6,14 @@ use futures::future::select_ok;
 use serde_json::Value;
 use tokio::time::Instant;
 use trialnet_model::codes::FindingCode;
-use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::fault::timeline::{FaultTimeline, Point};
 use trialnet_model::kubernetes::objects::{ResourceCheck, StepChange};
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::{Action, Fault, Ms, NodeName, Plan, Step};
 use trialnet_tasks::try_join_all;
+use trialnet_template::Variables;
 
 use super::attempts::record_attempts;
 use super::failure::StepFailure;
@@ -38,7 +39,6 @@ impl Objects {
         step: &Step,
         change: &StepChange,
     ) -> Result<(), StepFailure> {
-        let failed = |error: InfraError| StepFailure::infra(error.code(), change.change.to_string(), error);
         match &step.action {
             Action::Start { nodes } => self.add_pods(network, step, nodes, change).await,
             Action::Fault(fault) if fault.impact().keeps_dead() => self.remove_pods(network, fault, change).await,
@@ -52,7 +52,10 @@ impl Objects {
                 };
                 let targets = fault.targets.nodes().to_vec();
                 let rolled_out = async { network.faults.spawn_restart("rollout", targets, rollout)?.await }.await;
-                rolled_out.map_err(|error| failed(InfraError::new(InfraCode::FaultFailed, error.to_string())))?
+                rolled_out.map_err(|error| {
+                    let error = InfraError::new(InfraCode::FaultFailed, error.to_string());
+                    StepFailure::infra(error.code(), change.change.to_string(), error)
+                })?
             }
             _ => self.make_change(network, change, &[]).await,
         }
@@ -74,8 +77,8 @@ impl Objects {
             objects.set_replacing(nodes, true);
             network.prepared.objects.make_change(objects, change).await
         };
-        let failed = |error: InfraError| StepFailure::infra(error.code(), step.change.to_string(), error);
-        made.await.map_err(failed)
+        made.await
+            .map_err(|error: InfraError| StepFailure::infra(error.code(), step.change.to_string(), error))
     }
 
     /// Makes a change, and waits until the pod of each of the fault's targets is replaced and responds.
@@ -84,12 +87,13 @@ impl Objects {
         let prober = &network.faults.prober;
         let id = &fault.id;
         let nodes = fault.targets.nodes();
-        let version = (change.expect_version.as_ref().zip(change.group.as_ref())).and_then(|(declared, group)| {
-            network
-                .prepared
-                .versions
-                .expected(&network.plan, &group.version, declared)
-        });
+        let version = match (&change.expect_version, &change.group) {
+            (Some(declared), Some(group)) => {
+                let versions = &network.prepared.versions;
+                versions.expected(&network.plan, &group.version, declared)
+            }
+            _ => None,
+        };
         let version = version.as_deref();
         let reporting = version.map(|version| format!(" and report version {version}"));
         let expected = format!(
@@ -141,8 +145,11 @@ impl Objects {
     ) -> Result<(), StepFailure> {
         let expected = format!("{} get pods that respond within {}", nodes.join(", "), change.within);
         self.make_change(network, change, nodes).await?;
-        let responses = (nodes.iter()).map(|node| network.faults.prober.wait_for_rpc(node, change.within, |_| {}));
-        let responded = try_join_all(responses.into_iter().collect::<Vec<_>>()).await;
+        let prober = &network.faults.prober;
+        let responses = nodes
+            .iter()
+            .map(|node| prober.wait_for_rpc(node, change.within, |_| {}));
+        let responded = try_join_all(responses).await;
         let evidence = responded
             .map_err(|failure| rollout_failure(change, expected, &failure))?
             .concat();
@@ -171,8 +178,10 @@ impl Objects {
         network.faults.set_present(nodes, false);
         self.make_change(network, change, nodes).await?;
         engine.record_fault(id, FaultState::Injected, nodes, "");
-        let gone = (nodes.iter()).map(|node| poll_probe(change.within, move || prober.check_gone(node, None)));
-        let gone = try_join_all(gone.into_iter().collect::<Vec<_>>()).await;
+        let gone = nodes
+            .iter()
+            .map(|node| poll_probe(change.within, move || prober.check_gone(node, None)));
+        let gone = try_join_all(gone).await;
         let evidence = gone.map_err(|failure| rollout_failure(change, expected, &failure))?;
         engine.record_evidence(id, FaultState::Verified, nodes, evidence.concat());
         Ok(())
@@ -186,17 +195,9 @@ impl Objects {
         check: &ResourceCheck,
     ) -> Result<(), StepFailure> {
         let variables = self.environment.variables(network);
-        let render = || {
-            Ok::<_, trialnet_model::error::BoxError>(ResourceCheck {
-                object: variables.render(&check.object)?,
-                group: check.group.clone(),
-                pointer: variables.render(&check.pointer)?,
-                predicate: *render_predicate(&check.predicate, &variables)?,
-                window: check.window,
-            })
-        };
-        let invalid = |error| StepFailure::infra(InfraCode::Render, format!("a valid test that {check}"), error);
-        let check = Arc::new(render().map_err(invalid)?);
+        let rendered = render_check(check, &variables)
+            .map_err(|error| StepFailure::infra(InfraCode::Render, format!("a valid test that {check}"), error))?;
+        let check = Arc::new(rendered);
         let window = check.window;
         network.engine.record(Record::Test {
             step,
@@ -220,12 +221,26 @@ impl Objects {
 /// Returns the earlier removals of pods that end with `step`, because it adds the last of their nodes again.
 fn find_ended_removals<'a>(plan: &'a Plan, step: &Step) -> Vec<&'a Fault> {
     let timeline = FaultTimeline::new(plan);
-    let is_ended = |removal: &Step| {
-        let lifetime = timeline.of_step(removal.index);
-        removal.change.is_some() && lifetime.is_some_and(|lifetime| lifetime.interval.ends == Point::after(step.index))
-    };
-    let ended = plan.faults().filter(|(removal, _)| is_ended(removal));
-    ended.map(|(_, fault)| fault).collect()
+    let mut ended = Vec::new();
+    for (removal, fault) in plan.faults() {
+        if removal.change.is_some()
+            && let Some(lifetime) = timeline.of_step(removal.index)
+            && lifetime.interval.ends == Point::after(step.index)
+        {
+            ended.push(fault);
+        }
+    }
+    ended
+}
+
+fn render_check(check: &ResourceCheck, variables: &Variables) -> Result<ResourceCheck, BoxError> {
+    Ok(ResourceCheck {
+        object: variables.render(&check.object)?,
+        group: check.group.clone(),
+        pointer: variables.render(&check.pointer)?,
+        predicate: *render_predicate(&check.predicate, variables)?,
+        window: check.window,
+    })
 }
 
 /// Returns the failure of a step whose pods did not change as declared. It is trialnet's if the probe was inconclusive.

@@ -133,12 +133,16 @@ impl Commands {
             Place::Node { node, component } => network.exec(node, component, exec).await,
         };
         let has_started = !matches!(&output, Err(error) if error.code() == InfraCode::Command);
-        if let (Place::Node { node, .. }, true) = (&run.place, run.changes_data && has_started) {
+        if run.changes_data
+            && has_started
+            && let Place::Node { node, .. } = &run.place
+        {
             network.engine.record_node(node, NodeEvent::Wiped);
         }
-        let not_run = |error: InfraError| StepFailure::infra(error.code(), format!("`{}` runs", run.command), error);
-        let output = output.map_err(not_run)?;
-        let file = (network.ops.nodes.log(&run.rpc_node, "")).with_file_name(format!("step.{}.out", step.index + 1));
+        let output =
+            output.map_err(|error| StepFailure::infra(error.code(), format!("`{}` runs", run.command), error))?;
+        let node_log = network.ops.nodes.log(&run.rpc_node, "");
+        let file = node_log.with_file_name(format!("step.{}.out", step.index + 1));
         if let Err(error) = write_masked(&file, output.to_log(&exec.args)) {
             tracing::warn!("{error}");
         }

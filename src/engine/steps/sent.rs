@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_backend::Deployer;
-use trialnet_judge::Judge;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::record::{FaultState, Record};
@@ -60,7 +59,6 @@ impl SentSteps {
         mut inbox: mpsc::UnboundedReceiver<Request>,
         closed: &CancellationToken,
     ) -> Result<(), Abort> {
-        let panicked = |error| Abort::InfraError(bug(format!("a step did not complete: {error}")));
         loop {
             tokio::select! {
                 biased;
@@ -176,11 +174,11 @@ async fn run_and_report(runner: StepRunner, step: Step, reply: Reply<StepReport>
     let network = &runner.network;
     let report = async {
         let step = step.clone();
-        let read_result = move |judge: &Judge| match judge.refusal(step.index) {
+        let result = network.engine.query(move |judge| match judge.refusal(step.index) {
             Some(error) => Err(error),
             None => Ok(judge.step_report(&step)),
-        };
-        drop(reply.send(network.engine.query(read_result).await));
+        });
+        drop(reply.send(result.await));
     };
     let mut repetitions = JoinSet::new();
     let run = async {
@@ -195,6 +193,10 @@ async fn run_and_report(runner: StepRunner, step: Step, reply: Reply<StepReport>
         report.await;
     }
     repetitions.join_all().await;
+}
+
+fn panicked(error: JoinError) -> Abort {
+    Abort::InfraError(bug(format!("a step did not complete: {error}")))
 }
 
 async fn run_or_join(runner: &StepRunner, step: &Step) -> Result<(), Abort> {

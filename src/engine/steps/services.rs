@@ -42,7 +42,10 @@ impl Services {
             // The backend starts the others together with the nodes.
             if when == ServiceStart::Auto {
                 let replacement = self.render_replacement(network, service).await?;
-                let op = (replacement.as_ref()).map_or(ProcessOp::Start, |spec| ProcessOp::Replace(spec, None));
+                let op = match &replacement {
+                    Some(spec) => ProcessOp::Replace(spec, None),
+                    None => ProcessOp::Start,
+                };
                 network.ops.nodes.control(name, op).await?;
             }
             let ready = network
@@ -62,10 +65,12 @@ impl Services {
 
     /// Runs the `setup` commands of the service `name`, unless the run that saved the network's state has done so.
     pub(super) async fn run_setup(&self, network: &Network, name: &str) -> Result<(), InfraError> {
-        let setup = network.plan.service(name).and_then(|service| service.setup.as_ref());
-        let Some(setup) = setup.filter(|_| !network.plan.network.data.heights.contains_key(name)) else {
+        let Some(setup) = network.plan.service(name).and_then(|service| service.setup.as_ref()) else {
             return Ok(());
         };
+        if network.plan.network.data.heights.contains_key(name) {
+            return Ok(());
+        }
         let commands = self
             .environment
             .variables(network)
@@ -110,7 +115,6 @@ impl Services {
 
     /// Renders a service with the current variables. Returns `None` if it was deployed with the same spec.
     async fn render_replacement(&self, network: &Network, service: &Service) -> Result<Option<NodeSpec>, InfraError> {
-        let on_service = |error: InfraError| error.on_node(&service.name);
         let variables = self.environment.variables(network);
         let mut rendered = render_service(service, &variables);
         // Only a service that uses `latest` depends on nodes that respond.
@@ -121,11 +125,13 @@ impl Services {
             })
             .await;
             let block = block.context(InfraCode::Rpc, "cannot find the latest block for the service");
-            let (height, hash, _) = block.map_err(on_service)?;
+            let (height, hash, _) = block.map_err(|error| error.on_node(&service.name))?;
             let variables = variables.with("latest", &json!({ "height": height, "hash": hash }));
             rendered = render_service(service, &variables);
         }
-        let spec = (rendered.context(InfraCode::Render, "cannot render the service")).map_err(on_service)?;
+        let spec = rendered
+            .context(InfraCode::Render, "cannot render the service")
+            .map_err(|error| error.on_node(&service.name))?;
         let is_new = !network.prepared.rendered.nodes.contains(&spec);
         Ok(is_new.then_some(NodeSpec { started: true, ..spec }))
     }

@@ -39,12 +39,12 @@ pub(super) async fn restore_snapshot(
 ) -> Result<(), InfraError> {
     let volumes = network.ops.volumes()?;
     let name = name.to_owned();
-    let mut files = network
-        .chain
-        .definition(&network.plan.network)
-        .signing_state
-        .unwrap_or_default();
-    files.retain(|_| keep_signing_state);
+    let files = if keep_signing_state {
+        let definition = network.chain.definition(&network.plan.network);
+        definition.signing_state.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     // A path is either a file or a directory.
     let patterns: Vec<String> = files
         .iter()

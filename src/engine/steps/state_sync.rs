@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use trialnet_chain::{RPC, TrustOptions};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{Node, NodeName, SyncMode};
+use trialnet_model::{NodeName, SyncMode};
 use trialnet_rpc::Rpc;
 use trialnet_tasks::join_all;
 
@@ -36,29 +36,31 @@ pub(super) async fn state_sync_specs(network: &Network, starting: &[NodeName]) -
     };
     // A node that has run before keeps its own state.
     let present = network.faults.started_nodes();
-    let syncs = |node: &&mut Node| {
-        node.sync == SyncMode::State && starting.contains(&node.name) && !present.contains(&node.name)
-    };
     let mut plan = (*network.plan).clone();
-    let mut joining: Vec<_> = plan.network.nodes.iter_mut().filter(syncs).collect();
+    let mut joining = Vec::new();
+    for node in &mut plan.network.nodes {
+        if node.sync == SyncMode::State && starting.contains(&node.name) && !present.contains(&node.name) {
+            joining.push(node);
+        }
+    }
     if joining.is_empty() {
         return Ok(Vec::new());
     }
-    let others = || network.rpc.iter().filter(|(node, _)| present.contains(*node));
-    let (height, hash, nodes) = poll_until(network.plan.timeouts.start, || majority_block(others().collect()))
+    let others: Vec<_> = network.rpc.iter().filter(|(node, _)| present.contains(*node)).collect();
+    let (height, hash, nodes) = poll_until(network.plan.timeouts.start, || majority_block(others.clone()))
         .await
         .context(InfraCode::Rpc, "cannot find a trusted block for state sync")
         .map_err(|error| error.on_node(&joining[0].name))?;
     let addresses = inputs.addresses();
-    let server = |node: &NodeName| {
+    let servers = nodes.iter().filter_map(|node| {
         let reserved = addresses.nodes.get(node)?;
         Some(format!("{}:{}", reserved.host, reserved.ports.get(RPC)?))
-    };
+    });
     // If only one server is available, it is listed twice.
     let trusted = TrustOptions {
         height,
         hash,
-        servers: nodes.iter().filter_map(server).cycle().take(SERVERS).collect(),
+        servers: servers.cycle().take(SERVERS).collect(),
     };
     for node in &mut joining {
         for (key, value) in settings(&trusted) {

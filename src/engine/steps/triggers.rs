@@ -4,7 +4,6 @@ use std::sync::Mutex;
 
 use futures::future::select_all;
 use tokio::time::{sleep, timeout};
-use trialnet_judge::Judge;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::disk::{DiskCommand, MAX_SYNC_HOLD};
@@ -45,12 +44,11 @@ impl<'a> TriggerWait<'a> {
     pub(super) async fn run(&self, step: usize) -> Result<(), StepFailure> {
         let Trigger { within, optional, .. } = *self.trigger;
         let expected = format!("{} within {within}", self.trigger);
-        let failed = |error: InfraError| StepFailure::infra(error.code(), expected.clone(), error);
-        let event = timeout(within.duration(), self.wait_for_event())
-            .await
-            .ok()
-            .transpose()
-            .map_err(failed)?;
+        let event = match timeout(within.duration(), self.wait_for_event()).await {
+            Ok(Ok(event)) => Some(event),
+            Ok(Err(error)) => return Err(StepFailure::infra(error.code(), expected, error)),
+            Err(_) => None,
+        };
         if event.is_none() {
             // A sync may have been held just before the timeout.
             release_sync(self.network, self.trigger).await;
@@ -60,8 +58,10 @@ impl<'a> TriggerWait<'a> {
         if may_start {
             return Ok(());
         }
-        let observed = self.explain_timeout().await.map_err(failed)?;
-        Err(StepFailure::unmet(FindingCode::RunWhen, expected, observed).with_timeout(within))
+        match self.explain_timeout().await {
+            Ok(observed) => Err(StepFailure::unmet(FindingCode::RunWhen, expected, observed).with_timeout(within)),
+            Err(error) => Err(StepFailure::infra(error.code(), expected, error)),
+        }
     }
 
     /// Resolves to a description of the event.
@@ -73,18 +73,18 @@ impl<'a> TriggerWait<'a> {
                 Ok(format!("{node} logged: {line}"))
             }
             TriggerEvent::Metric(metric, test) => {
-                select_all(
-                    nodes
-                        .iter()
-                        .map(|node| Box::pin(self.wait_for_metric(node, metric, test))),
-                )
-                .await
-                .0
+                let waits = nodes
+                    .iter()
+                    .map(|node| Box::pin(self.wait_for_metric(node, metric, test)));
+                let (first, ..) = select_all(waits).await;
+                first
             }
             TriggerEvent::CatchingUp => {
                 let nodes = nodes.clone();
-                let find = move |judge: &Judge| nodes.iter().find(|node| judge.view().is_catching_up(node)).cloned();
-                Ok(format!("{} is catching up", self.network.engine.wait_for(find).await))
+                let engine = &self.network.engine;
+                let node =
+                    engine.wait_for(move |judge| nodes.iter().find(|node| judge.view().is_catching_up(node)).cloned());
+                Ok(format!("{} is catching up", node.await))
             }
             TriggerEvent::Halted(time) => Ok(self.wait_for_halt(*time).await),
             TriggerEvent::Fsync(nth) => self.wait_for_sync(&nodes[0], *nth).await,
@@ -115,8 +115,7 @@ impl<'a> TriggerWait<'a> {
     async fn wait_for_halt(&self, time: Ms) -> String {
         loop {
             let height = self.network.quorum_height().await;
-            let has_grown = move |judge: &Judge| judge.view().quorum_height() > height;
-            if !self.network.engine.wait_until(time, has_grown).await {
+            if !self.network.grows_above(height, time).await {
                 return format!("the chain has stayed at height {height} for {time}");
             }
         }

@@ -29,7 +29,7 @@ async fn expect_twin_exit(network: &Network, twin: &NodeName, refusal: &str) -> 
     let name = twin.clone();
     let exited = network
         .engine
-        .wait_for(move |judge| judge.view().has_exited(&name).then_some(()));
+        .wait_for_condition(move |judge| judge.view().has_exited(&name));
     let limit = network.plan.timeouts.start;
     let followed = tokio::select! {
         () = exited => return Ok(()),

@@ -54,7 +54,6 @@ impl Transactions {
     /// Sends a transaction to one node, and starts polling every node for its commit. If the transaction must fail,
     /// waits for that instead. `step` is the index of its step.
     pub(super) async fn submit_tx(&self, network: &Arc<Network>, step: usize, tx: &Tx) -> Result<(), StepFailure> {
-        let expected = || describe_acceptance(tx);
         let rpc = network.rpc.get(&tx.node).ok_or_else(|| refused(tx, Refusal::NoNode))?;
         let node = tx.node.clone();
         let send = || async move {
@@ -77,18 +76,19 @@ impl Transactions {
             Err(SendError::Build(failure)) => return Err(failure),
             Err(SendError::Hung(error)) => {
                 let observed = format!("{error}, although the node reported its height meanwhile");
-                let failure = StepFailure::unmet(FindingCode::ExpectTxRefused, expected(), observed);
+                let failure = StepFailure::unmet(FindingCode::ExpectTxRefused, describe_acceptance(tx), observed);
                 return Err(failure.with_timeout(RPC_TIMEOUT));
             }
             // The node did not respond, so it may or may not have the transaction.
             Err(SendError::Rpc(error @ RpcError::Failed { .. })) => {
-                return Err(StepFailure::infra(InfraCode::Rpc, expected(), error));
+                return Err(StepFailure::infra(InfraCode::Rpc, describe_acceptance(tx), error));
             }
             Err(SendError::Rpc(error)) if is_malformed(network, &error.to_string()) => {
+                let advice = with_advice(network, &error.to_string());
                 return Err(StepFailure::infra(
                     InfraCode::InvalidTx,
-                    expected(),
-                    with_advice(network, &error.to_string()),
+                    describe_acceptance(tx),
+                    advice,
                 ));
             }
             Err(SendError::Rpc(error)) => {
@@ -211,16 +211,21 @@ fn cannot_sign(error: &RpcError) -> InfraError {
 
 /// Returns whether the plan alone does not determine the nonce, the fee or the recipient of a transaction.
 fn needs_node(network: &Network, tx: &Tx) -> bool {
-    let has_own_account = |tx: &Tx| tx.from.is_none() && network.chain.capabilities().contracts.is_some();
     match &tx.body {
         TxBody::Payment { .. } => true,
-        TxBody::Code(_) => !has_own_account(tx),
+        TxBody::Code(_) => !has_own_account(network, tx),
         TxBody::Call(call) => {
             let deployment = network.plan.find_tx(&call.contract);
-            !has_own_account(tx) || deployment.is_some_and(|(_, deployment)| !has_own_account(deployment))
+            !has_own_account(network, tx)
+                || deployment.is_some_and(|(_, deployment)| !has_own_account(network, deployment))
         }
         _ => false,
     }
+}
+
+/// Whether the chain's adapter signs a contract's transaction with an account of its own.
+fn has_own_account(network: &Network, tx: &Tx) -> bool {
+    tx.from.is_none() && network.chain.capabilities().contracts.is_some()
 }
 
 /// Waits until each earlier transaction whose result a template of `step` reads has succeeded in a final block.

@@ -189,16 +189,11 @@ impl Upgrades {
         halt: Option<u64>,
         rollback: bool,
     ) -> Result<(), StepFailure> {
-        let infra = |error: FaultError| {
-            let expected = match rollback {
-                true => format!("the nodes of {} are rolled back to their previous version", upgrade.id),
-                false => format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to),
-            };
-            StepFailure::infra(InfraCode::FaultFailed, expected, error)
-        };
-        let plan_node = |node| self.plan_node(network, upgrade, node, rollback);
-        let nodes: Result<Vec<_>, _> = batch.nodes().iter().map(plan_node).collect();
-        let nodes = nodes.map_err(|error| infra(error.into()))?;
+        let mut nodes = Vec::new();
+        for node in batch.nodes() {
+            let planned = self.plan_node(network, upgrade, node, rollback);
+            nodes.push(planned.map_err(|error| infra_failure(upgrade, rollback, error.into()))?);
+        }
         let halt = match halt {
             Some(height) => Some(expect_halt(network, height, upgrade.halt.is_some()).await),
             None => None,
@@ -211,15 +206,16 @@ impl Upgrades {
             .await;
         let mut failures = match replace_batch(network, fault, &nodes, halt, upgrade).await {
             Ok(()) => return Ok(()),
-            Err(BatchError::Infrastructure(error)) => return Err(infra(error)),
+            Err(BatchError::Infrastructure(error)) => return Err(infra_failure(upgrade, rollback, error)),
             Err(BatchError::Failed(failures)) => failures,
         };
-        if let Some(passed) = halt.map(|halt| halt.height).or(exited_at).filter(|_| !rollback)
+        if !rollback
+            && let Some(passed) = halt.map(|halt| halt.height).or(exited_at)
             && let Some(height) = wait_for_next_halt(network, upgrade, batch, &failures, passed).await
         {
-            nodes
-                .iter()
-                .for_each(|node| node.record(&network.engine, UpgradeState::Gated { height }));
+            for node in &nodes {
+                node.record(&network.engine, UpgradeState::Gated { height });
+            }
             return Ok(());
         }
         for failure in &mut failures {
@@ -261,7 +257,8 @@ impl Upgrades {
         rollback: bool,
     ) -> Result<NodeUpgrade, InfraError> {
         let from = self.revisions.revision_of(&network.plan, node);
-        let (plan, versions) = (&network.plan, &network.prepared.versions);
+        let plan = &network.plan;
+        let versions = &network.prepared.versions;
         let (to, declared) = if rollback {
             (self.revisions.roll_back(&upgrade.id, node), "")
         } else {
@@ -273,16 +270,19 @@ impl Upgrades {
             (to, upgrade.expect_version.as_str())
         };
         let expected_version = versions.expected(plan, &to.version, declared);
-        let program = |revision: &Revision| plan.versions.get(&revision.version).map(Version::executable);
+        let old_program = plan.versions.get(&from.version).map(Version::executable);
+        let new_program = plan.versions.get(&to.version).map(Version::executable);
         let is_ambiguous = expected_version.is_none() || expected_version == versions.reported(plan, &from.version);
-        let compares_executables = upgrade.expect_version.is_empty() && is_ambiguous && program(&from) != program(&to);
+        let compares_executables = upgrade.expect_version.is_empty() && is_ambiguous && old_program != new_program;
         let specs = Arc::clone(&lock(&network.prepared.upgrade_specs));
-        let reports = network.chain.capabilities().genesis_reports;
-        let spec_of = |revision: &Revision| specs.get(&(node.clone(), revision.upgrade.clone()));
-        let genesis_of = |revision: &Revision| reports?.configured_genesis(spec_of(revision)?);
-        let Some(spec) = spec_of(&to).cloned() else {
+        let old_spec = specs.get(&(node.clone(), from.upgrade.clone()));
+        let Some(spec) = specs.get(&(node.clone(), to.upgrade.clone())).cloned() else {
             let message = format!("no configuration was generated for {node} at version {}", to.version);
             return Err(InfraError::new(InfraCode::Render, message));
+        };
+        let key_files = match upgrade.keys {
+            Some(_) => network.chain.info().files_moved_with_key,
+            None => None,
         };
         Ok(NodeUpgrade {
             id: upgrade.id.clone(),
@@ -291,13 +291,9 @@ impl Upgrades {
             expected_version,
             is_declared: !upgrade.expect_version.is_empty(),
             compares_executables,
-            genesis: genesis_of(&to).filter(|genesis| Some(genesis) != genesis_of(&from).as_ref()),
+            genesis: changed_genesis(network, old_spec, &spec),
             spec,
-            key_files: network
-                .chain
-                .info()
-                .files_moved_with_key
-                .filter(|_| upgrade.keys.is_some()),
+            key_files,
             snapshot: upgrade.on_failure == OnFailure::Restore,
             from: from.version,
             to: to.version,
@@ -327,19 +323,32 @@ async fn wait_for_next_halt(
         return None;
     }
     let nodes = batch.nodes().to_vec();
-    let lowest_halt = move |judge: &Judge| {
+    let lowest_halt = network.engine.wait_within(upgrade.gate.within, move |judge| {
         let view = judge.view();
-        let heights = nodes.iter().map(|node| view.exited_at_upgrade(node));
-        nodes
-            .iter()
-            .all(|node| view.has_exited(node))
-            .then(|| heights.min().flatten())
+        if !nodes.iter().all(|node| view.has_exited(node)) {
+            return None;
+        }
+        // The inner value is `None` if a node has exited for another reason than a halt.
+        Some(nodes.iter().map(|node| view.exited_at_upgrade(node)).min().flatten())
+    });
+    lowest_halt.await?.filter(|height| *height > passed)
+}
+
+/// Returns the genesis that the `new` spec configures; `None` if the `old` one configures the same.
+fn changed_genesis(network: &Network, old: Option<&NodeSpec>, new: &NodeSpec) -> Option<String> {
+    let reports = network.chain.capabilities().genesis_reports?;
+    let genesis = reports.configured_genesis(new)?;
+    let previous = old.and_then(|old| reports.configured_genesis(old));
+    (previous.as_ref() != Some(&genesis)).then_some(genesis)
+}
+
+fn infra_failure(upgrade: &Upgrade, rollback: bool, error: FaultError) -> StepFailure {
+    let expected = if rollback {
+        format!("the nodes of {} are rolled back to their previous version", upgrade.id)
+    } else {
+        format!("the nodes of {} are upgraded to version {}", upgrade.id, upgrade.to)
     };
-    network
-        .engine
-        .wait_within(upgrade.gate.within, lowest_halt)
-        .await?
-        .filter(|height| *height > passed)
+    StepFailure::infra(InfraCode::FaultFailed, expected, error)
 }
 
 /// Returns the expectation that nodes halt at `height`; `configured` is `false` for an upgrade plan. The timeout
@@ -372,7 +381,9 @@ async fn replace_batch(
         let message = format!("{} did not recover from other faults in time", names.join(", "));
         return Err(InfraError::new(InfraCode::FaultFailed, message).into());
     }
-    if let Some(halt) = halt.filter(|_| upgrade.supervised) {
+    if upgrade.supervised
+        && let Some(halt) = halt
+    {
         Box::pin(supervised::wait_for_switch(network, fault, nodes, halt)).await?;
     } else {
         let restart = restart_batch(Arc::clone(network), fault.clone(), nodes.to_vec(), halt);
@@ -408,17 +419,26 @@ async fn check_genesis(network: &Network, node: &NodeUpgrade) -> Option<FailedCh
 /// Waits until an upgraded batch passes its health check: its nodes catch up, and the chain commits `blocks` more
 /// blocks. Returns the height that a quorum of validators has then reached.
 async fn wait_for_gate(network: &Network, fault: &Fault, Gate { blocks, within }: Gate) -> Result<u64, BatchError> {
-    let id = fault.id.clone();
     let from = network.quorum_height().await;
-    let status = move |judge: &Judge| judge.view().gate_status(&id, from.saturating_add(blocks));
-    let current = status.clone();
-    let is_final = |status: &GateStatus| !matches!(status, GateStatus::Waiting(..));
-    let decided = move |judge: &Judge| Some(status(judge)).filter(is_final);
-    let status = match network.engine.wait_within(within, decided).await {
+    let goal = from.saturating_add(blocks);
+    let id = fault.id.clone();
+    let decided = network
+        .engine
+        .wait_within(within, move |judge| match judge.view().gate_status(&id, goal) {
+            GateStatus::Waiting(..) => None,
+            status => Some(status),
+        });
+    let status = match decided.await {
         Some(status) => status,
-        None => network.engine.query(current).await,
+        None => {
+            let id = fault.id.clone();
+            network
+                .engine
+                .query(move |judge| judge.view().gate_status(&id, goal))
+                .await
+        }
     };
-    let timeout = (!is_final(&status)).then_some(within);
+    let timeout = matches!(status, GateStatus::Waiting(..)).then_some(within);
     let (code, node, observed) = match status {
         GateStatus::Passed(height) => return Ok(height),
         GateStatus::Exited(node) => (
@@ -495,16 +515,17 @@ impl ExpectedHalt {
         } else {
             View::check_plan_halt
         };
-        let (name, peers) = (node.clone(), peers.to_vec());
-        let decided = move |judge: &Judge| match check(judge.view(), &name, height) {
+        let name = node.clone();
+        let peers = peers.to_vec();
+        let decision = engine.wait_within(within, move |judge| match check(judge.view(), &name, height) {
             HaltStatus::Waiting if configured && judge.view().is_left_behind(&name, height, &peers) => {
                 Some(Ok(NodeHalt::LeftBehind))
             }
             HaltStatus::Waiting => None,
             HaltStatus::Halted => Some(Ok(NodeHalt::Halted)),
             HaltStatus::Deviated(observed) => Some(Err(observed)),
-        };
-        let decision = engine.wait_within(within, decided).await;
+        });
+        let decision = decision.await;
         // A slow host does not explain why a node has continued past the height.
         let name = node.clone();
         let has_continued = move |judge: &Judge| judge.view().height(&name) > Some(height);

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_model::plan::upgrade::Upgrade;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::process::NodeState;
 use trialnet_model::record::{FaultState, UpgradeState};
@@ -37,8 +35,10 @@ pub(super) async fn restart_batch(
     let names: Vec<NodeName> = nodes.iter().map(|node| node.node.clone()).collect();
     // Until the nodes halt, the chain is judged as usual.
     let mut missed = wait_for_halt(&network, halt, &names).await;
-    let has_id = |upgrade: &Upgrade| nodes.iter().any(|node| node.id == upgrade.id);
-    let step = network.plan.upgrades().find(|(_, upgrade)| has_id(upgrade));
+    let step = network
+        .plan
+        .upgrades()
+        .find(|(_, upgrade)| nodes.iter().any(|node| node.id == upgrade.id));
     if let Some((step, _)) = step {
         Box::pin(read_before_stop(&network, step, &names)).await;
     }
@@ -47,11 +47,15 @@ pub(super) async fn restart_batch(
         _ => "swap consensus keys".to_owned(),
     };
     engine.record_fault(&fault.id, FaultState::Planned, &names, change);
-    nodes.iter().for_each(|node| node.record(engine, UpgradeState::Begun));
+    for node in &nodes {
+        node.record(engine, UpgradeState::Begun);
+    }
 
     // A node that is left behind must still execute the last blocks with its old version. It gets them from the nodes
     // that have halted, so those restart first.
-    let (mut pending, mut restarted, mut evidence) = (nodes, Vec::new(), Vec::new());
+    let mut pending = nodes;
+    let mut restarted = Vec::new();
+    let mut evidence = Vec::new();
     loop {
         let MissedHalts { failures, left_behind } = missed;
         require_none(failures)?;
@@ -106,8 +110,10 @@ async fn wait_for_halt(network: &Network, halt: Option<ExpectedHalt>, nodes: &[N
 
 /// Waits until one of the `upgraded` nodes exits. The nodes that need its blocks are then not to blame.
 async fn wait_for_crash(network: &Network, upgraded: Vec<NodeName>) -> FailedCheck {
-    let find_exited = move |judge: &Judge| judge.view().find_exited(&upgraded);
-    let node = network.engine.wait_for(find_exited).await;
+    let node = network
+        .engine
+        .wait_for(move |judge| judge.view().find_exited(&upgraded))
+        .await;
     FailedCheck {
         code: FindingCode::UpgradeExited,
         expected: format!("{node} keeps running after its upgrade"),
@@ -148,14 +154,14 @@ async fn restart_nodes(
     };
     started.map_err(|error| faults.report(error))?;
     engine.record_fault(id, FaultState::Reverted, &names, "");
-    nodes
-        .iter()
-        .for_each(|node| node.record(engine, UpgradeState::Replaced));
+    for node in nodes {
+        node.record(engine, UpgradeState::Replaced);
+    }
 
     // Wait for every node even if one has failed, so that the state of the whole batch is known.
     let restarted = nodes.iter().zip(&before);
-    let verify = |(node, before)| verify_upgraded(network, node, component, before, halt);
-    let verified = join_all(restarted.map(verify)).await;
+    let checks = restarted.map(|(node, before)| verify_upgraded(network, node, component, before, halt));
+    let verified = join_all(checks).await;
     require_none(verified.iter().filter_map(|result| result.as_ref().err().cloned()))?;
     Ok(verified.into_iter().flatten().flatten().collect())
 }
@@ -225,18 +231,8 @@ async fn record_migration(network: &Network, node: &NodeUpgrade, height: u64) {
 async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrade) -> Result<(), InfraError> {
     let prober = &faults.prober;
     let volumes = faults.prober.ops.volumes()?;
-    let refused = |reason: String| {
-        let message = format!(
-            "cannot move the consensus key of {} to {}: {reason}",
-            from.node, to.node
-        );
-        let help = format!("{} was not started, to prevent double signing", to.node);
-        InfraError::new(InfraCode::KeyNotMoved, message)
-            .on_node(&from.node)
-            .with_help(help)
-    };
     let before = prober.generation(&from.node).await;
-    let before = before.map_err(|error| refused(error.to_string()))?;
+    let before = before.map_err(|error| key_not_moved(from, to, error))?;
     for file in from.key_files.unwrap_or_default() {
         let text = volumes.read(&from.node, file).await?;
         let write = SnapshotOp::Write {
@@ -245,7 +241,7 @@ async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrad
         };
         volumes.copy(&to.node, &write).await?;
         if volumes.read(&to.node, file).await? != text {
-            return Err(refused(format!("{file} differs on {}", to.node)));
+            return Err(key_not_moved(from, to, format!("{file} differs on {}", to.node)));
         }
     }
     faults.injector.replace(&from.spec, None).await?;
@@ -255,10 +251,23 @@ async fn swap_keys(faults: &FaultController, from: &NodeUpgrade, to: &NodeUpgrad
             starts => Ok(starts),
         }
     });
-    match starts.await.map_err(|error| refused(error.to_string()))? {
-        1 => faults.injector.replace(&to.spec, None).await,
-        starts => Err(refused(format!(
+    let starts = starts.await.map_err(|error| key_not_moved(from, to, error))?;
+    if starts != 1 {
+        let reason = format!(
             "the key's old owner started {starts} times instead of once, so it may have signed with that key again"
-        ))),
+        );
+        return Err(key_not_moved(from, to, reason));
     }
+    faults.injector.replace(&to.spec, None).await
+}
+
+fn key_not_moved(from: &NodeUpgrade, to: &NodeUpgrade, reason: impl std::fmt::Display) -> InfraError {
+    let message = format!(
+        "cannot move the consensus key of {} to {}: {reason}",
+        from.node, to.node
+    );
+    let help = format!("{} was not started, to prevent double signing", to.node);
+    InfraError::new(InfraCode::KeyNotMoved, message)
+        .on_node(&from.node)
+        .with_help(help)
 }

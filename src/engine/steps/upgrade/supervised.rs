@@ -1,6 +1,5 @@
 //! Follows nodes that replace their own binary at the upgrade height, as under Cosmovisor.
 
-use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::{FaultState, UpgradeState};
@@ -23,14 +22,15 @@ pub(super) async fn wait_for_switch(
     let names = fault.targets.nodes();
     let awaited = names.to_vec();
     // A supervisor may stop its node before any poll has seen the last block.
-    let is_near = move |judge: &Judge| {
-        awaited
-            .iter()
-            .any(|node| judge.view().has_reached_upgrade(node, height))
-    };
-    engine.wait_until(within, is_near).await;
+    let is_near = engine.wait_until(within, move |judge| {
+        let view = judge.view();
+        awaited.iter().any(|node| view.has_reached_upgrade(node, height))
+    });
+    is_near.await;
     engine.record_fault(&fault.id, FaultState::Planned, names, "by the nodes' own supervisors");
-    nodes.iter().for_each(|node| node.record(engine, UpgradeState::Begun));
+    for node in nodes {
+        node.record(engine, UpgradeState::Begun);
+    }
 
     let switched = join_all(nodes.iter().map(|node| wait_for_version(network, node, height))).await;
     require_none(switched.into_iter().filter_map(Result::err))?;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use tokio::time::{Instant, interval, sleep};
 use trialnet_chain::sender;
 use trialnet_chain::workload::{Bank, Workload};
-use trialnet_judge::Judge;
 use trialnet_model::NodeName;
 use trialnet_model::quorum::effects::finality_depth;
 use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Tokens, WorkloadEvent};
@@ -17,7 +16,7 @@ use super::client::{Client, Shared};
 use super::repeats::find_repeated_write;
 use super::state::{FIRST_OPERATION, find_unreadable};
 use crate::network::Network;
-use crate::probe::poll_until;
+use crate::probe::{TimedOut, poll_until};
 use crate::tx_results::{LOOKUP_TIMEOUT, is_malformed, with_advice};
 
 /// The most keys that are read from one node at once.
@@ -40,7 +39,16 @@ struct ReadResult {
     /// The writes whose value the node did not return.
     missing: Vec<Operation>,
     /// The last write whose key was unreadable, if any, and the error.
-    error: Option<(Operation, String)>,
+    error: Option<(Operation, TimedOut<RpcError>)>,
+}
+
+/// The reason why the audit has no reading from a node.
+#[derive(Debug, thiserror::Error)]
+enum ReadError {
+    #[error("the node did not reach height {0}")]
+    Behind(u64),
+    #[error(transparent)]
+    Rpc(#[from] TimedOut<RpcError>),
 }
 
 impl<'a> Audit<'a> {
@@ -73,12 +81,14 @@ impl<'a> Audit<'a> {
 
     async fn read_each_node<F>(&self, read: impl Fn(NodeName) -> F + Sync)
     where
-        F: Future<Output = Result<WorkloadEvent, String>> + Send,
+        F: Future<Output = Result<WorkloadEvent, ReadError>> + Send,
     {
         let reads = self.nodes.iter().map(|node| async {
-            let event = read(node.clone()).await;
-            self.shared
-                .observe(event.unwrap_or_else(|reason| WorkloadEvent::Unread(Some(node.clone()), reason)));
+            let event = match read(node.clone()).await {
+                Ok(event) => event,
+                Err(error) => WorkloadEvent::Unread(Some(node.clone()), error.to_string()),
+            };
+            self.shared.observe(event);
             self.shared.flush();
         });
         join_all(reads).await;
@@ -105,15 +115,15 @@ impl<'a> Audit<'a> {
 
     /// Reads the acknowledged writes from a node. A node may execute a block long after its commit, so a write is lost
     /// only if none of the missing ones appears for `timeouts.settle`.
-    async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, String> {
+    async fn read_writes(&self, node: NodeName) -> Result<WorkloadEvent, ReadError> {
         let plan = &self.network.plan;
-        let written = || self.acknowledged().map(|(write, _)| *write).collect::<Vec<_>>();
-        let mut read = self.read_keys(&node, &written()).await;
+        let written: Vec<_> = self.acknowledged().map(|(write, _)| *write).collect();
+        let mut read = self.read_keys(&node, &written).await;
         if let Some((write, _)) = read.error {
             if let Some(unreadable) = find_unreadable(self.shared, &node, write).await {
                 return Ok(unreadable);
             }
-            read = self.read_keys(&node, &written()).await;
+            read = self.read_keys(&node, &written).await;
         }
         if !read.missing.is_empty() {
             // The node may only be behind.
@@ -121,19 +131,23 @@ impl<'a> Audit<'a> {
             let tip = statuses.into_iter().flatten().map(|status| status.height).max();
             self.wait_for_height(&node, tip.unwrap_or(0)).await?;
         }
-        let (mut fewest_missing, mut progressed) = (read.missing.len(), Instant::now());
+        let mut fewest_missing = read.missing.len();
+        let mut progressed = Instant::now();
         while !read.missing.is_empty() && progressed.elapsed() <= plan.timeouts.settle.duration() {
             sleep(plan.network.block_time.min(plan.timeouts.settle).duration()).await;
             // After an error, keys other than the missing ones are unconfirmed too.
-            let unconfirmed = if read.error.is_some() { written() } else { read.missing };
-            read = self.read_keys(&node, &unconfirmed).await;
+            let unconfirmed = if read.error.is_some() { &written } else { &read.missing };
+            read = self.read_keys(&node, unconfirmed).await;
             if read.missing.len() < fewest_missing {
-                (fewest_missing, progressed) = (read.missing.len(), Instant::now());
+                fewest_missing = read.missing.len();
+                progressed = Instant::now();
             }
         }
         let ReadResult { missing, error } = read;
-        if let Some((_, error)) = error.filter(|_| missing.is_empty()) {
-            return Err(error);
+        if missing.is_empty()
+            && let Some((_, error)) = error
+        {
+            return Err(error.into());
         }
         let lost = missing
             .into_iter()
@@ -144,21 +158,18 @@ impl<'a> Audit<'a> {
 
     /// Reads the keys of `writes` from a node. Leaves the remaining keys unread after several errors.
     async fn read_keys(&self, node: &NodeName, mut writes: &[Operation]) -> ReadResult {
-        let read = |write| async move {
-            let (key, value) = self.shared.key_and_value(write);
-            let found = poll_until(LOOKUP_TIMEOUT, || self.network.rpc[node].read_key(&key)).await;
-            found
-                .map(|found| (found != value).then_some(write))
-                .map_err(|error| (write, error.to_string()))
-        };
         let mut size = BatchSize::up_to(CONCURRENT_READS);
-        let (mut missing, mut errors) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut errors = Vec::new();
         while !writes.is_empty() && errors.len() < MAX_UNREADABLE {
-            let (began, batch) = (Instant::now(), size.select(writes));
-            for result in join_all(batch.iter().copied().map(read)).await {
+            let began = Instant::now();
+            let batch = size.select(writes);
+            let results = join_all(batch.iter().map(|write| self.has_write(node, *write))).await;
+            for (&write, result) in batch.iter().zip(results) {
                 match result {
-                    Ok(write) => missing.extend(write),
-                    Err(error) => errors.push(error),
+                    Ok(true) => {}
+                    Ok(false) => missing.push(write),
+                    Err(error) => errors.push((write, error)),
                 }
             }
             size.adapt(began.elapsed());
@@ -168,18 +179,23 @@ impl<'a> Audit<'a> {
         ReadResult { missing, error }
     }
 
-    async fn wait_for_height(&self, node: &NodeName, height: u64) -> Result<(), String> {
+    /// Whether a node returns the value of a write.
+    async fn has_write(&self, node: &NodeName, write: Operation) -> Result<bool, TimedOut<RpcError>> {
+        let (key, value) = self.shared.key_and_value(write);
+        let found = poll_until(LOOKUP_TIMEOUT, || self.network.rpc[node].read_key(&key)).await?;
+        Ok(found == value)
+    }
+
+    async fn wait_for_height(&self, node: &NodeName, height: u64) -> Result<(), ReadError> {
         let name = node.clone();
-        let is_reached = move |judge: &Judge| judge.view().height(&name) >= Some(height);
-        match self
-            .network
-            .engine
-            .wait_until(self.network.plan.timeouts.settle, is_reached)
-            .await
-        {
-            true => Ok(()),
-            false => Err(format!("the node did not reach height {height}")),
+        let Network { plan, engine, .. } = self.network;
+        let is_reached = engine.wait_until(plan.timeouts.settle, move |judge| {
+            judge.view().height(&name) >= Some(height)
+        });
+        if !is_reached.await {
+            return Err(ReadError::Behind(height));
         }
+        Ok(())
     }
 
     async fn audit_transfers(&self, bank: &dyn Bank, first_height: u64) {
@@ -187,8 +203,8 @@ impl<'a> Audit<'a> {
         let mut reason = "no node is running".to_owned();
         // A node may have pruned blocks or their results.
         for node in &self.nodes {
-            let read = || self.read_ledger(bank, &self.network.rpc[node], first_height, height);
-            match poll_until(LOOKUP_TIMEOUT, read).await {
+            let rpc = &self.network.rpc[node];
+            match poll_until(LOOKUP_TIMEOUT, || self.read_ledger(bank, rpc, first_height, height)).await {
                 Ok(executions) => {
                     self.shared.observe(WorkloadEvent::Ledger { height, executions });
                     return self.read_each_node(|node| self.read_balances(bank, node, height)).await;
@@ -229,7 +245,7 @@ impl<'a> Audit<'a> {
         Ok(executions)
     }
 
-    async fn read_balances(&self, bank: &dyn Bank, node: NodeName, height: u64) -> Result<WorkloadEvent, String> {
+    async fn read_balances(&self, bank: &dyn Bank, node: NodeName, height: u64) -> Result<WorkloadEvent, ReadError> {
         self.wait_for_height(&node, height).await?;
         let mut changes = Vec::new();
         for client in self.clients {
@@ -247,7 +263,7 @@ impl<'a> Audit<'a> {
                         ..FIRST_OPERATION
                     };
                     let unreadable = find_unreadable(self.shared, &node, transfer).await;
-                    return unreadable.ok_or_else(|| error.to_string());
+                    return unreadable.ok_or(ReadError::Rpc(error));
                 }
             };
             changes.push(BalanceChange {
@@ -270,12 +286,11 @@ async fn follow_unacknowledged(
     clients: &mut [Client],
     running: &[NodeName],
 ) -> Result<(), WorkloadEvent> {
-    let Network { plan, engine, .. } = &*shared.network;
+    let plan = &shared.network.plan;
     let deadline = Instant::now() + (plan.timeouts.settle + plan.network.block_time * finality_depth(plan)).duration();
     while look_up_unacknowledged(shared, clients, running).await? && Instant::now() < deadline {
         let height = shared.network.quorum_height().await;
-        let has_grown = move |judge: &Judge| judge.view().quorum_height() > height;
-        if !engine.wait_until(plan.invariants.max_stall, has_grown).await {
+        if !shared.network.grows_above(height, plan.invariants.max_stall).await {
             break;
         }
     }
@@ -326,12 +341,13 @@ async fn wait_for_commit(shared: &Shared, clients: &mut [Client], running: &[Nod
     let Shared { network, load, .. } = shared;
     let plan = &network.plan;
     let depth = finality_depth(plan);
-    let find_height = move |judge: &Judge| {
+    let next_height = network.engine.query(move |judge| {
         let must_commit = judge.view().must_progress() && judge.view().is_settled();
         must_commit.then(|| judge.view().lowest_final_height() + depth + 1)
-    };
+    });
+    let next_height = next_height.await;
     let is_active = load.duration.is_none() && load.nodes.iter().any(|node| running.contains(node));
-    clients[0].awaited_height = network.engine.query(find_height).await.filter(|_| is_active);
+    clients[0].awaited_height = if is_active { next_height } else { None };
     // A client sends its next transfer only once the previous one is final.
     let limit = (plan.timeouts.settle + plan.network.block_time * depth).duration();
     let begun = Instant::now();

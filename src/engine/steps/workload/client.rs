@@ -18,7 +18,7 @@ use crate::follow::debts::{count_follow_ups, track_extra_tx};
 use crate::follow::load_txs::LoadSample;
 use crate::follow::results::record_load_commit;
 use crate::network::Network;
-use crate::probe::poll_until;
+use crate::probe::{TimedOut, poll_until};
 use crate::tx_results::{
     LOOKUP_TIMEOUT, commits_on_send, is_final, is_rejection, read_final_height, with_current_fees,
 };
@@ -171,7 +171,7 @@ impl Client {
     ///
     /// # Errors
     /// The error of the first lookup that keeps failing.
-    pub(super) async fn look_up_all(&mut self, shared: &Shared, node: &NodeName) -> Result<bool, String> {
+    pub(super) async fn look_up_all(&mut self, shared: &Shared, node: &NodeName) -> Result<bool, TimedOut<RpcError>> {
         let mut awaits_finality = false;
         for (operation, hash) in self.backlog.iter().chain(&self.pending).cloned().collect::<Vec<_>>() {
             let look_up = || async {
@@ -181,10 +181,7 @@ impl Client {
                     found => found.map(ControlFlow::Break),
                 }
             };
-            match poll_until(LOOKUP_TIMEOUT, look_up)
-                .await
-                .map_err(|error| error.to_string())?
-            {
+            match poll_until(LOOKUP_TIMEOUT, look_up).await? {
                 ControlFlow::Continue(()) => awaits_finality = true,
                 ControlFlow::Break(found) => self.on_lookup(shared, node, (operation, &hash), found),
             }
