@@ -31,12 +31,12 @@ pub(crate) async fn read_before_stop(network: &Network, step: &Step, nodes: &[No
 
 async fn examine_node(network: &Network, node: &NodeName, validators: &BTreeMap<String, NodeName>) {
     let _late = timeout(READ_TIMEOUT.duration(), read_node(network, node, validators)).await;
-    let lacks_blocks = || {
-        let node = node.clone();
-        network.engine.query(move |judge| judge.lacks_blocks(&node))
-    };
     let confirm_loss = async {
-        while lacks_blocks().await {
+        loop {
+            let name = node.clone();
+            if !network.engine.query(move |judge| judge.lacks_blocks(&name)).await {
+                break;
+            }
             sleep(LOSS_INTERVAL.duration()).await;
             read_node(network, node, validators).await;
         }

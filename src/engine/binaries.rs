@@ -59,10 +59,12 @@ pub(crate) struct Questions<'a> {
 impl Questions<'_> {
     /// Adds to `known` the versions on which `steps` depend, and records them.
     pub(crate) async fn ask_versions(&self, steps: &[Step], known: &BinaryVersions) -> Result<(), InfraError> {
-        let command = self.chain.info().version_command;
-        let Some(command) = command.filter(|_| steps.iter().any(depends_on_versions)) else {
+        let Some(command) = self.chain.info().version_command else {
             return Ok(());
         };
+        if !steps.iter().any(depends_on_versions) {
+            return Ok(());
+        }
         let job = &Job {
             name: "version".to_owned(),
             run: CommandLine::Text(command.to_owned()),
@@ -88,8 +90,10 @@ impl Questions<'_> {
     pub(crate) async fn check_config(&self, steps: &[Step], includes_nodes: bool) -> Result<(), InfraError> {
         let network = &self.plan.network;
         let mut configs: Vec<(&str, &Config)> = Vec::new();
-        for node in network.nodes.iter().filter(|_| includes_nodes) {
-            configs.push((&node.version, &node.config));
+        if includes_nodes {
+            for node in &network.nodes {
+                configs.push((&node.version, &node.config));
+            }
         }
         for step in steps {
             if let Action::Upgrade(upgrade) = &step.action {
@@ -107,7 +111,8 @@ impl Questions<'_> {
     }
 
     async fn check_version_config(&self, version: &str, configs: Vec<&Config>) -> Result<(), InfraError> {
-        let (network, rules) = (&self.plan.network, self.chain.configuration());
+        let network = &self.plan.network;
+        let rules = self.chain.configuration();
         let definition = self.chain.definition(network);
         let mut keys = configs.into_iter().flatten().collect_vec();
         keys.retain(|(key, _)| rules.defaults_job(&definition, key).is_some());
@@ -116,9 +121,9 @@ impl Questions<'_> {
         };
         // The outputs in a saved state may be those of an earlier version.
         let is_current = version == network.version && network.data.from.is_none();
-        let defaults = match self.outputs.get(&job.name).filter(|_| is_current) {
-            Some(output) => Some(output.clone()),
-            None => self.run(&job, version).await?,
+        let defaults = match self.outputs.get(&job.name) {
+            Some(output) if is_current => Some(output.clone()),
+            _ => self.run(&job, version).await?,
         };
         let Some(defaults) = defaults else { return Ok(()) };
         for (key, value) in keys {
@@ -170,7 +175,11 @@ fn depends_on_versions(step: &Step) -> bool {
 fn list_versions(plan: &Plan) -> BTreeSet<&str> {
     let initial = plan.network.nodes.iter().map(|node| &node.version);
     let upgraded = plan.upgrades().map(|(_, upgrade)| &upgrade.to);
-    let rolled_out = (plan.steps.iter()).filter_map(|step| Some(&step.change.as_ref()?.group.as_ref()?.version));
+    let groups = plan
+        .steps
+        .iter()
+        .filter_map(|step| step.change.as_ref()?.group.as_ref());
+    let rolled_out = groups.map(|group| &group.version);
     initial.chain(upgraded).chain(rolled_out).map(String::as_str).collect()
 }
 

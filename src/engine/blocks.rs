@@ -60,7 +60,10 @@ pub(crate) async fn check_first_block_time(network: &Network) -> Result<(), Infr
         .network
         .stored_definition()
         .map_or(Ms(0), |chain| chain.genesis_delay);
-    let Some(epoch) = plan.network.epoch().filter(|_| delay > Ms(0) && is_new_chain(plan)) else {
+    if delay == Ms(0) || !is_new_chain(plan) {
+        return Ok(());
+    }
+    let Some(epoch) = plan.network.epoch() else {
         return Ok(());
     };
     let Some(rpc) = network.rpc.get(network.first_node()) else {
@@ -146,13 +149,15 @@ pub(crate) fn start_block_requests(network: &Arc<Network>) -> watch::Receiver<Se
     let Some(definition) = definition.filter(|chain| chain.needs_block_requests()) else {
         return watch::channel(Ok(())).1;
     };
-    let (first, receiver) = watch::channel(match network.chain.info().makes_first_block {
-        true => Ok(()),
-        false => Err(RpcError::Failed {
+    let initial = if network.chain.info().makes_first_block {
+        Ok(())
+    } else {
+        Err(RpcError::Failed {
             cause: RpcFailure::Timeout,
             detail: "no response".to_owned(),
-        }),
-    });
+        })
+    };
+    let (first, receiver) = watch::channel(initial);
     network.spawn(send_block_requests(
         Arc::clone(network),
         definition.blocks_need_txs,
@@ -206,7 +211,8 @@ async fn send_block_requests(network: Arc<Network>, needs_txs: bool, first: watc
                 first.send_modify(|first| first.clone_from(&sent));
             }
             let has_started = first.borrow().is_ok();
-            if let (false, Err(error)) = (has_started, &sent)
+            if !has_started
+                && let Err(error) = &sent
                 && warn_at.take_if(|at| *at < Instant::now()).is_some()
             {
                 let text = format!("no node has accepted trialnet's request for a block yet: {error}");
@@ -254,13 +260,11 @@ async fn send_block_tx(network: Arc<Network>, number: usize, nodes: Arc<[Mutex<R
         }
     }
     // A node's own error is the most informative one.
-    let rank = |error: &RpcError| {
-        (
-            error.to_failure().0.is_infrastructure(),
-            matches!(error, RpcError::Failed { .. }),
-        )
-    };
-    errors.into_iter().min_by_key(rank).map(Err)
+    let best = errors.into_iter().min_by_key(|error| {
+        let is_infrastructure = error.to_failure().0.is_infrastructure();
+        (is_infrastructure, matches!(error, RpcError::Failed { .. }))
+    });
+    best.map(Err)
 }
 
 /// Returns the error for a chain that makes no blocks because trialnet's requests do not reach it.

@@ -31,19 +31,19 @@ impl HostClients {
 
     /// Returns the address of a named port. A fault on that port affects the connections to it.
     pub(crate) fn address(&self, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
-        match self.proxied.contains(node) {
-            true => self.ops.clients()?.host_address(node, port),
-            false => Ok(self.ops.nodes.endpoint(node, port)?.address),
+        if self.proxied.contains(node) {
+            return self.ops.clients()?.host_address(node, port);
         }
+        Ok(self.ops.nodes.endpoint(node, port)?.address)
     }
 }
 
 /// Starts the client pod if `plan` needs it and it does not run yet, within `timeouts.start`.
 pub(crate) async fn prepare(plan: &Plan, ops: &NodeOps) -> Result<(), InfraError> {
-    match plan.needs_client_pod() {
-        true => ops.clients()?.start_client_pod(plan).await,
-        false => Ok(()),
+    if plan.needs_client_pod() {
+        ops.clients()?.start_client_pod(plan).await?;
     }
+    Ok(())
 }
 
 /// Returns the endpoint of the port with this name behind `service`. Its requests can also use the other ports.

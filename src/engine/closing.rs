@@ -45,10 +45,8 @@ impl<'a> ClosingAudit<'a> {
         record_uncommitted(self.network).await;
         self.audit_blocks(self.network.plan.timeouts.settle).await;
         self.audit_transactions().await;
-        self.network
-            .engine
-            .wait_for(|judge| (!judge.awaits_readings()).then_some(()))
-            .await;
+        let engine = &self.network.engine;
+        engine.wait_for_condition(|judge| !judge.awaits_readings()).await;
     }
 
     /// Reads what the nodes of a run that has ended early still serve, with its faults in place.
@@ -78,10 +76,7 @@ impl<'a> ClosingAudit<'a> {
             if requests.is_empty() {
                 return;
             }
-            // A request for a single height may follow the chain's tip forever.
-            let remaining =
-                |request: &AuditRequest| (request.heights.len(), request.heights.iter().rev().nth(1).copied());
-            let current: Vec<_> = requests.iter().map(remaining).collect();
+            let current: Vec<_> = requests.iter().map(audit_progress).collect();
             if current != previous {
                 previous = current;
                 progressed = Instant::now();
@@ -127,21 +122,23 @@ pub(crate) async fn shut_down(network: &Network, limits: StopLimits) {
         .engine
         .wait_until(EXIT_RECORD_TIMEOUT, |judge| judge.awaited_shutdowns().is_empty())
         .await;
-    let is_searched = |name: &NodeName| network.logs.is_searched(name);
-    let services: Vec<_> = network
-        .plan
-        .services
-        .iter()
-        .map(|service| service.name.clone())
-        .filter(is_searched)
-        .collect();
-    let running = move |judge: &Judge| {
+    let mut services = Vec::new();
+    for service in &network.plan.services {
+        if network.logs.is_searched(&service.name) {
+            services.push(service.name.clone());
+        }
+    }
+    let running = network.engine.query(move |judge| {
+        services.retain(|name| !judge.view().has_exited(name));
         services
-            .into_iter()
-            .filter(|name| !judge.view().has_exited(name))
-            .collect::<Vec<_>>()
-    };
-    stop_all(network, &network.engine.query(running).await, limits).await;
+    });
+    stop_all(network, &running.await, limits).await;
+}
+
+/// Returns a value that changes when the audit of a request makes progress. It leaves out the last height, because a
+/// request for a single height may follow the chain's tip forever.
+fn audit_progress(request: &AuditRequest) -> (usize, Option<u64>) {
+    (request.heights.len(), request.heights.iter().rev().nth(1).copied())
 }
 
 async fn stop_all(network: &Network, names: &[NodeName], limits: StopLimits) {
@@ -161,27 +158,15 @@ pub(crate) async fn diagnose(network: &Network) {
 async fn diagnose_node(network: &Network, node: &NodeName) {
     let leader = timeout(DIAGNOSIS_TIMEOUT.duration(), network.rpc[node].leader()).await;
     let round = leader.ok().and_then(Result::ok).map(|leader| leader.round);
-    // A node may be stuck because of a service that it requires, such as its signer.
-    let is_involved = |name: &NodeName| {
-        name == node
-            || network
-                .plan
-                .service(name)
-                .is_some_and(|service| service.required_by.contains(node))
-    };
     let mut files = Vec::new();
-    for spec in network
-        .prepared
-        .rendered
-        .nodes
-        .iter()
-        .filter(|spec| is_involved(&spec.name))
-    {
-        files.extend(
-            spec.components
-                .iter()
-                .map(|component| network.ops.nodes.log(&spec.name, &component.name)),
-        );
+    for spec in &network.prepared.rendered.nodes {
+        // A node may be stuck because of a service that it requires, such as its signer.
+        let service = network.plan.service(&spec.name);
+        if spec.name == *node || service.is_some_and(|service| service.required_by.contains(node)) {
+            for component in &spec.components {
+                files.push(network.ops.nodes.log(&spec.name, &component.name));
+            }
+        }
     }
     network.engine.record(Record::Diagnosis {
         node: node.clone(),

@@ -131,7 +131,9 @@ impl Control {
         let (reply, response) = oneshot::channel();
         // If the run is over, this drops `reply`.
         drop(self.requests.send(build(reply)));
-        let ended = |_| InfraError::new(InfraCode::RunEnded, "the run accepts no more steps");
-        response.await.map_err(ended)?
+        match response.await {
+            Ok(result) => result,
+            Err(_) => Err(InfraError::new(InfraCode::RunEnded, "the run accepts no more steps")),
+        }
     }
 }

@@ -74,7 +74,8 @@ impl<'a> Converter<'a> {
         engine: &EngineHandle,
         specs: &[NodeSpec],
     ) -> Result<BTreeMap<String, u64>, InfraError> {
-        let (node, limit) = (&self.conversion.node, self.plan.timeouts.start);
+        let node = &self.conversion.node;
+        let limit = self.plan.timeouts.start;
         let base = ops.nodes.endpoint(node, RPC)?;
         let endpoint = access::endpoint(&ops.nodes, engine, node, base, self.variables.clone());
         let factory = trialnet_chain::client_factory(self.chain, self.plan.network.queries().cloned());
@@ -85,7 +86,8 @@ impl<'a> Converter<'a> {
         if let Some(accounts) = self.chain.capabilities().converted_accounts {
             let failure = "cannot fund trialnet's accounts on the converted chain";
             let funded = timeout(limit.duration(), accounts.fund(&self.plan, node, &rpc)).await;
-            numbers = (funded.context(InfraCode::SavedState, failure)?).context(InfraCode::SavedState, failure)?;
+            let in_time = funded.context(InfraCode::SavedState, failure)?;
+            numbers = in_time.context(InfraCode::SavedState, failure)?;
         }
         let mut limits = self.plan.timeouts.stop_limits();
         limits.idle = limits.idle.max(STOP_IDLE_LIMIT);
@@ -98,16 +100,15 @@ impl<'a> Converter<'a> {
             let paths = self.chain.definition(&self.plan.network).data_files;
             copy_files(ops.volumes()?, node, &others, &paths).await?;
         }
-        let start = |spec| {
-            let spec: &NodeSpec = spec;
+        let starts = specs.iter().filter(|spec| spec.started).map(|spec| {
             let op = if spec.name == *node {
                 ProcessOp::Replace(spec, None)
             } else {
                 ProcessOp::Start
             };
             ops.nodes.control(&spec.name, op)
-        };
-        try_join_all(specs.iter().filter(|spec| spec.started).map(start)).await?;
+        });
+        try_join_all(starts).await?;
         Ok(numbers)
     }
 
@@ -123,13 +124,14 @@ impl<'a> Converter<'a> {
                     Err(error) => Err(format!("it does not respond: {error}")),
                 }
             };
-            least = poll_until(limit, read).await.map(|height| height + 1).map_err(|late| {
-                let message = format!(
-                    "`data.convert` made no block within timeouts.start = {limit}: {}",
-                    late.last
-                );
-                InfraError::new(InfraCode::SavedState, message).on_node(&self.conversion.node)
-            })?;
+            match poll_until(limit, read).await {
+                Ok(height) => least = height + 1,
+                Err(late) => {
+                    let reason = late.last;
+                    let message = format!("`data.convert` made no block within timeouts.start = {limit}: {reason}");
+                    return Err(InfraError::new(InfraCode::SavedState, message).on_node(&self.conversion.node));
+                }
+            }
         }
         Ok(())
     }

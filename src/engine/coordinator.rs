@@ -67,22 +67,28 @@ impl Coordinator {
     /// Adds the network of `plan`, and returns its handle. An open-ended network has work until it is told to finish.
     pub(crate) fn add(&self, plan: &Plan, is_open_ended: bool) -> Self {
         let load = plan.whole_run_load().map(|step| step.index);
-        let own = (plan.steps.iter()).filter(|step| step.remote().is_none() && Some(step.index) != load);
-        let stages = own.map(|step| match step.background {
-            true => Stage::Finishing,
-            false => Stage::Step(step.index),
-        });
-        let until_end = (plan.chaos.is_some() || is_open_ended).then_some(Stage::Finishing);
+        let mut stages = Vec::new();
+        for step in &plan.steps {
+            if step.remote().is_some() || Some(step.index) == load {
+                continue;
+            }
+            if step.background {
+                stages.push(Stage::Finishing);
+            } else {
+                stages.push(Stage::Step(step.index));
+            }
+        }
+        if plan.chaos.is_some() || is_open_ended {
+            stages.push(Stage::Finishing);
+        }
         // The audit of the escrows reads the other networks.
-        let until_audit = (!plan.counterparties().is_empty()).then_some(Stage::Finished);
+        if !plan.counterparties().is_empty() {
+            stages.push(Stage::Finished);
+        }
         let member = Member {
             name: plan.network_name().unwrap_or_default().to_owned(),
             stage: Stage::Starting,
-            last_work: stages
-                .chain(until_end)
-                .chain(until_audit)
-                .max()
-                .unwrap_or(Stage::Running),
+            last_work: stages.into_iter().max().unwrap_or(Stage::Running),
             has_outcome: plan.outcome.is_some(),
             has_failed: false,
             has_passed: false,
@@ -90,7 +96,8 @@ impl Coordinator {
             network: Weak::new(),
             outputs: Arc::default(),
         };
-        let (index, members) = (self.members.borrow().len(), self.members.clone());
+        let index = self.members.borrow().len();
+        let members = self.members.clone();
         members.send_modify(|members| members.push(member));
         Self { index, members }
     }
@@ -146,14 +153,17 @@ impl Coordinator {
 
     /// Returns the published networks, including this one. Empty for a scenario with `[network]`.
     pub(crate) fn networks(&self) -> Vec<PublishedNetwork> {
-        let published = |member: &Member| {
-            Some(PublishedNetwork {
-                name: member.name.clone(),
-                network: member.network.upgrade()?,
-                outputs: Arc::clone(&member.outputs),
-            })
-        };
-        self.members.borrow().iter().filter_map(published).collect()
+        let mut networks = Vec::new();
+        for member in self.members.borrow().iter() {
+            if let Some(network) = member.network.upgrade() {
+                networks.push(PublishedNetwork {
+                    name: member.name.clone(),
+                    network,
+                    outputs: Arc::clone(&member.outputs),
+                });
+            }
+        }
+        networks
     }
 
     /// Returns how far this network has got.
@@ -169,25 +179,27 @@ impl Coordinator {
 
     /// Waits until the network named `network` has run the step with this index, or has ended early.
     pub(crate) async fn wait_for_step(&self, network: &str, step: usize) {
-        let is_past = |member: &Member| member.name != network || member.stage > Stage::Step(step);
-        self.wait_for_all(is_past).await;
+        self.wait_for_all(|member| member.name != network || member.stage > Stage::Step(step))
+            .await;
     }
 
     /// Waits until `holds` is true of every network. Never resolves if this network must stop.
     async fn wait_for_all(&self, holds: impl Fn(&Member) -> bool) {
-        let is_over = |members: &Vec<Member>| members.iter().all(&holds) && self.find_failure(members).is_none();
+        let mut changes = self.members.subscribe();
+        let over = changes.wait_for(|members| members.iter().all(&holds) && self.find_failure(members).is_none());
         // The channel cannot close, because this handle holds a sender.
-        drop(self.members.subscribe().wait_for(is_over).await);
+        drop(over.await);
     }
 
     /// Waits until this network must stop because another one has failed. Returns the name of that network.
     pub(crate) async fn wait_for_failure(&self) -> String {
         let mut failed = None;
-        let must_stop = |members: &Vec<Member>| {
+        let mut changes = self.members.subscribe();
+        let failure = changes.wait_for(|members| {
             failed = self.find_failure(members).map(|member| member.name.clone());
             failed.is_some()
-        };
-        drop(self.members.subscribe().wait_for(must_stop).await);
+        });
+        drop(failure.await);
         failed.unwrap_or_default()
     }
 

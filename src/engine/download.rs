@@ -39,13 +39,16 @@ const PARTIAL: &str = ".partial-";
 pub async fn download_binaries(plan: &Plan, chain: &dyn Chain) -> Result<(), InfraError> {
     let programs = chain.plan_programs(plan).into_iter().flat_map(|(_, programs)| programs);
     for (_, program) in programs.flatten().collect::<Vec<_>>() {
-        let is_replaced = |name: &str| plan.network_has(Capability::Pod) && plan.kubernetes.images.contains_key(name);
+        let is_replaced = plan.network_has(Capability::Pod)
+            && program
+                .file_name()
+                .is_some_and(|name| plan.kubernetes.images.contains_key(name));
         if let Program::Chain {
             download: Some(download),
             table,
             ..
         } = &program
-            && !program.file_name().is_some_and(is_replaced)
+            && !is_replaced
         {
             let prefix = format!("cannot download {} for {table}", download.url);
             let stored = Box::pin(add_to_cache(download)).await;
@@ -56,24 +59,18 @@ pub async fn download_binaries(plan: &Plan, chain: &dyn Chain) -> Result<(), Inf
 }
 
 async fn add_to_cache(download: &Download) -> Result<(), InfraError> {
-    let help = format!("set {} to a writable directory", env::XDG_CACHE_HOME);
     let Some(entry) = download.cache_entry() else {
-        return Err(InfraError::new(InfraCode::Download, "there is no cache directory").with_help(help));
+        return Err(InfraError::new(InfraCode::Download, "there is no cache directory").with_help(cache_help()));
     };
     if entry.is_dir() {
         return Ok(());
     }
     let cache = entry.parent().expect("an entry is in the cache");
-    let unwritable = |error: io::Error| {
-        let message = format!("cannot write to {}", cache.display());
-        let error = InfraError::new(InfraCode::Download, message).caused_by(error);
-        error.with_help(&help)
-    };
-    let _lock = lock_cache(cache).await.map_err(unwritable)?;
+    let _lock = lock_cache(cache).await.map_err(|error| unwritable(cache, error))?;
     if entry.is_dir() {
         return Ok(());
     }
-    let received = (|| receive(download, cache, unwritable))
+    let received = (|| receive(download, cache))
         .retry(RETRIES)
         .when(|failure| failure.is_transient)
         .adjust(|failure, delay| delay.map(|delay| failure.retry_after.unwrap_or(delay)));
@@ -81,15 +78,25 @@ async fn add_to_cache(download: &Download) -> Result<(), InfraError> {
     // Not in a task of its own, which an interrupted process would abandon with its temporary directory.
     run_blocking(|| {
         let partial = tempfile::Builder::new().prefix(PARTIAL).tempdir_in(cache);
-        let partial = partial.map_err(unwritable)?;
+        let partial = partial.map_err(|error| unwritable(cache, error))?;
         unpack::unpack(file, download.program_name(), partial.path())
             .context(InfraCode::Download, "cannot unpack the file")?;
         match fs_err::rename(partial.path(), &entry) {
             // On a file system without locks, another run may have been faster.
-            Err(error) if !entry.is_dir() => Err(unwritable(error)),
+            Err(error) if !entry.is_dir() => Err(unwritable(cache, error)),
             _ => Ok(()),
         }
     })
+}
+
+fn unwritable(cache: &Path, error: io::Error) -> InfraError {
+    InfraError::new(InfraCode::Download, format!("cannot write to {}", cache.display()))
+        .caused_by(error)
+        .with_help(cache_help())
+}
+
+fn cache_help() -> String {
+    format!("set {} to a writable directory", env::XDG_CACHE_HOME)
 }
 
 /// Creates the cache and waits for exclusive access, so that concurrent runs download a file once. Removes what a
@@ -159,13 +166,8 @@ impl Failure {
     }
 }
 
-/// Receives a download in a file without a name in `directory`, and verifies its checksum. `unwritable` describes a
-/// failure of that file.
-async fn receive(
-    download: &Download,
-    directory: &Path,
-    unwritable: impl Fn(io::Error) -> InfraError + Copy,
-) -> Result<File, Failure> {
+/// Receives a download in a file without a name in `directory`, and verifies its checksum.
+async fn receive(download: &Download, directory: &Path) -> Result<File, Failure> {
     let client = create_client().map_err(|error| Failure::of_transport("cannot create an HTTP client", error))?;
     let response = client.get(&download.url).send().await;
     let mut response = response.map_err(|error| Failure::of_transport("the request failed", error))?;
@@ -174,11 +176,11 @@ async fn receive(
     }
     let label = format!("downloading {}", download.file_name());
     let progress = response.content_length().map(|total| Progress::start(label, total));
-    let mut file = tempfile::tempfile_in(directory).map_err(unwritable)?;
+    let mut file = tempfile::tempfile_in(directory).map_err(|error| unwritable(directory, error))?;
     let mut hasher = Sha256::new();
     let ended_early = |error| Failure::of_transport("the transfer ended early", error);
     while let Some(chunk) = response.chunk().await.map_err(ended_early)? {
-        file.write_all(&chunk).map_err(unwritable)?;
+        file.write_all(&chunk).map_err(|error| unwritable(directory, error))?;
         hasher.update(&chunk);
         if let Some(progress) = &progress {
             progress.advance(chunk.len() as u64);
@@ -195,12 +197,15 @@ async fn receive(
 
 /// Creates a client that follows redirects, and uses the host's proxy variables and trusted certificates.
 fn create_client() -> reqwest::Result<reqwest::Client> {
-    let builder = || {
-        reqwest::Client::builder()
-            .user_agent(concat!("trialnet/", env!("CARGO_PKG_VERSION")))
-            .connect_timeout(IDLE_TIMEOUT)
-            .read_timeout(IDLE_TIMEOUT)
-    };
     // A host without trusted certificates can still use plain HTTP.
-    builder().build().or_else(|_| builder().tls_certs_only([]).build())
+    client_builder()
+        .build()
+        .or_else(|_| client_builder().tls_certs_only([]).build())
+}
+
+fn client_builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder()
+        .user_agent(concat!("trialnet/", env!("CARGO_PKG_VERSION")))
+        .connect_timeout(IDLE_TIMEOUT)
+        .read_timeout(IDLE_TIMEOUT)
 }

@@ -17,6 +17,7 @@ use trialnet_backend::{Deployer, NodeOps, Nodes, Teardown};
 use trialnet_chain::Chain;
 use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
+use trialnet_model::definition::query::Queries;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::record::crash::{ExitLog, TAIL_LABEL};
@@ -117,12 +118,11 @@ impl RunDriver {
                 // The teardown itself may be what panicked.
                 let driver = Arc::clone(&self);
                 let destroyed = tasks::spawn(async move { driver.destroy(Ms(0), false).await }).await;
-                let failed = |error| {
+                destroyed.unwrap_or_else(|error| {
                     vec![format!(
                         "teardown did not finish: {error}; the remaining resources are removed when this process exits"
                     )]
-                };
-                destroyed.unwrap_or_else(failed)
+                })
             }
         };
         self.engine.record(Record::End);
@@ -154,12 +154,14 @@ impl RunDriver {
         let is_complete = matches!(ended, Some(Ok(Ok(()))));
         let has_failed = matches!(ended, Some(Ok(Err(_))));
         match ended {
-            None => self.engine.record(Record::Interrupted {
-                signal: match self.control.interrupted.is_cancelled() {
-                    true => "a request to finish".to_owned(),
-                    false => self.cancel.reason(),
-                },
-            }),
+            None => {
+                let signal = if self.control.interrupted.is_cancelled() {
+                    "a request to finish".to_owned()
+                } else {
+                    self.cancel.reason()
+                };
+                self.engine.record(Record::Interrupted { signal });
+            }
             Some(Ok(Err(Abort::InfraError(error)))) => self.engine.record(error),
             Some(Ok(Err(Abort::Stopped(network)))) => self.engine.record(Record::Stopped { network }),
             Some(Err(panic)) => self.engine.record(bug(format!("cannot run the steps: {panic}"))),
@@ -263,13 +265,16 @@ impl RunDriver {
     }
 
     async fn run_phases(self: Arc<Self>) -> Result<(), Abort> {
-        let (engine, timeouts) = (&self.engine, &self.plan.timeouts);
+        let engine = &self.engine;
+        let timeouts = &self.plan.timeouts;
         let inbox = self.control.take_inbox();
         let host_env = self.control.options.host_env.clone();
         let environment = Arc::new(Environment::new(self.coordinator.clone(), host_env));
         let network = Box::pin(self.start(&environment)).await.map_err(Abort::InfraError)?;
         network.faults.apply_latency().await.map_err(|_| Abort::Recorded)?;
-        (self.announce_ready(&network, &environment).await).map_err(Abort::InfraError)?;
+        self.announce_ready(&network, &environment)
+            .await
+            .map_err(Abort::InfraError)?;
         self.was_ready.store(true, Ordering::Relaxed);
 
         engine.record(Record::Phase(Phase::Running));
@@ -277,30 +282,7 @@ impl RunDriver {
         Box::pin(self.run_all_steps(&network, Arc::clone(&environment), inbox)).await?;
         self.coordinator.synchronize(Stage::Finished).await;
 
-        engine.record(Record::Phase(Phase::Settling));
-        if let Err(error) = network.faults.heal_all().await {
-            tracing::warn!("{error}");
-        }
-        network.faults.recheck_latency().await;
-        self.loads.wait_for_first_commits(timeouts.settle).await;
-        if self
-            .plan
-            .network
-            .queries()
-            .is_none_or(trialnet_model::definition::query::Queries::can_find_tx)
-        {
-            // The transaction of the last step may still fail in its block.
-            let txs = Arc::clone(&network.txs);
-            let has_results = move |_: &Judge| !txs.has_pending();
-            let limit = self.plan.invariants.max_stall.min(timeouts.settle);
-            engine.wait_until(limit, has_results).await;
-        }
-        // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.
-        let is_settled = |judge: &Judge| judge.view().is_settled() || judge.is_settle_over();
-        engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
-        Box::pin(self.loads.settle_debts(&network)).await;
-        engine.record(Record::CommitsAwaited);
-        engine.wait_until(timeouts.settle + timeouts.run, is_settled).await;
+        self.settle(&network).await;
         usage::measure_data(&network).await;
         Box::pin(crate::ibc::audit_escrows(&network, &environment)).await;
         let _late = timeout(
@@ -309,6 +291,29 @@ impl RunDriver {
         )
         .await;
         Ok(())
+    }
+
+    /// Reverts the remaining faults, and waits until the network has recovered and committed what it has accepted.
+    async fn settle(&self, network: &Arc<Network>) {
+        let engine = &self.engine;
+        let timeouts = &self.plan.timeouts;
+        engine.record(Record::Phase(Phase::Settling));
+        if let Err(error) = network.faults.heal_all().await {
+            tracing::warn!("{error}");
+        }
+        network.faults.recheck_latency().await;
+        self.loads.wait_for_first_commits(timeouts.settle).await;
+        if self.plan.network.queries().is_none_or(Queries::can_find_tx) {
+            // The transaction of the last step may still fail in its block.
+            let txs = Arc::clone(&network.txs);
+            let limit = self.plan.invariants.max_stall.min(timeouts.settle);
+            engine.wait_until(limit, move |_| !txs.has_pending()).await;
+        }
+        // The judge ends this wait, which lasts beyond `timeouts.settle` while blocks keep becoming final.
+        engine.wait_until(timeouts.settle + timeouts.run, has_settled).await;
+        Box::pin(self.loads.settle_debts(network)).await;
+        engine.record(Record::CommitsAwaited);
+        engine.wait_until(timeouts.settle + timeouts.run, has_settled).await;
     }
 
     /// Runs the scenario's steps, its chaos schedule, its load and the steps that are sent meanwhile. A failure of the
@@ -321,15 +326,10 @@ impl RunDriver {
     ) -> Result<(), Abort> {
         let loads = Arc::clone(&self.loads);
         let runner = StepRunner::new(Arc::clone(network), self.coordinator.clone(), environment, loads);
-        let wait_for_finish = || async {
-            if self.control.options.is_open_ended {
-                self.control.finished.cancelled().await;
-            }
-        };
         let closed = CancellationToken::new();
         let own_steps = async {
             try_join(Box::pin(runner.run_steps()), Box::pin(run_chaos(network)).map(Ok)).await?;
-            wait_for_finish().await;
+            self.wait_for_finish_request().await;
             closed.cancel();
             Ok(())
         };
@@ -342,7 +342,7 @@ impl RunDriver {
             Box::pin(runner.run_step(step)).await
         };
         let deadline = async {
-            wait_for_finish().await;
+            self.wait_for_finish_request().await;
             tokio::time::sleep(self.plan.timeouts.run.duration()).await;
         };
         tokio::select! {
@@ -350,6 +350,13 @@ impl RunDriver {
             ended = try_join(steps, load) => ended.map(drop),
             () = deadline => Err(self.record_run_timeout(&runner, closed.is_cancelled())),
             never = Box::pin(make_nodes_differ(network)) => match never {},
+        }
+    }
+
+    /// Returns at once unless the run is open-ended.
+    async fn wait_for_finish_request(&self) {
+        if self.control.options.is_open_ended {
+            self.control.finished.cancelled().await;
         }
     }
 
@@ -376,15 +383,9 @@ impl RunDriver {
 
     /// Prepares and starts the network, and waits until its nodes have caught up.
     async fn start(&self, environment: &Arc<Environment>) -> Result<Arc<Network>, InfraError> {
-        let (engine, deployer, limit) = (&self.engine, &*self.deployer, self.plan.timeouts.start);
-        let late = |reason: &str| {
-            let message = format!("the network was not ready within timeouts.start = {limit}: {reason}");
-            InfraError::new(InfraCode::StartTimeout, message)
-        };
-        let late_in_backend = |summary: &str| match deployer.pending_reason().as_str() {
-            "" => late(summary),
-            reason => late(&format!("{summary}: {reason}")),
-        };
+        let engine = &self.engine;
+        let deployer = &*self.deployer;
+        let limit = self.plan.timeouts.start;
         engine.record(Record::Phase(Phase::Preparing));
         let is_in_place = deployer.runs_in_state_dir();
         if let Some(path) = &self.plan.network.data.state_dir {
@@ -398,18 +399,15 @@ impl RunDriver {
         let prepared = StartTimer::start(engine, self.clock, limit + JOB_REPORT_TIME)
             .run(&mut preparation)
             .await;
-        let mut prepared = prepared.ok_or_else(|| late_in_backend("preparation did not finish"))??;
+        let mut prepared = prepared.ok_or_else(|| self.backend_timeout("preparation did not finish"))??;
 
-        let scratch = prepared
-            .inputs
-            .as_ref()
-            .and_then(|inputs| inputs.addresses().scratch)
-            .unwrap_or_default();
+        let inputs = prepared.inputs.as_ref();
+        let scratch = inputs.and_then(|inputs| inputs.addresses().scratch).unwrap_or_default();
         let nodes = &prepared.rendered.nodes;
         let specs =
             run_blocking(|| saved_state::add_initial_data(&self.plan, self.chain, nodes, &scratch, is_in_place));
         let mut specs = specs.context(InfraCode::SavedState, "cannot read the nodes' initial data")?;
-        let converter = (prepared.inputs.as_ref()).and_then(|inputs| Converter::new(&self.plan, self.chain, inputs));
+        let converter = inputs.and_then(|inputs| Converter::new(&self.plan, self.chain, inputs));
         if let Some(converter) = &converter {
             converter.change_specs(&mut specs)?;
         }
@@ -423,7 +421,7 @@ impl RunDriver {
             .transpose()?;
         let mut applying = deployer.apply(&specs);
         let applied = timer.run(&mut applying).await;
-        let ops = applied.ok_or_else(|| late_in_backend("not every process could be started"))??;
+        let ops = applied.ok_or_else(|| self.backend_timeout("not every process could be started"))??;
         if let Some(path) = &self.plan.network.data.state_dir {
             deployer.protect_state(&self.plan, &specs, path).await?;
         }
@@ -453,18 +451,15 @@ impl RunDriver {
         };
         let Ok(initialized) = timeout(remaining.duration(), initialize).await else {
             let nodes = engine.call(|dispatcher| dispatcher.describe_unready()).await;
-            return Err(late(
-                &last_failure.unwrap_or_else(|| format!("not every node got its `init` requests: {nodes}")),
-            ));
+            let reason = last_failure.unwrap_or_else(|| format!("not every node got its `init` requests: {nodes}"));
+            return Err(self.start_timeout(&reason));
         };
         initialized?;
         let mut first_tx = start_block_requests(&network);
-        if !engine
-            .wait_until(timer.remaining().await, |judge| judge.view().is_ready())
-            .await
-        {
+        let remaining = timer.remaining().await;
+        if !engine.wait_until(remaining, |judge| judge.view().is_ready()).await {
             let nodes = engine.call(|dispatcher| dispatcher.describe_unready()).await;
-            let error = late(&(nodes + &Box::pin(quote_unresponsive_node(&network)).await));
+            let error = self.start_timeout(&(nodes + &Box::pin(quote_unresponsive_node(&network)).await));
             return Err(match first_tx.borrow().clone() {
                 Ok(()) => error,
                 Err(cause) => error.caused_by(no_blocks(cause)),
@@ -474,6 +469,20 @@ impl RunDriver {
         first_tx.borrow().clone().map_err(no_blocks)?;
         Box::pin(self.prepare_for_steps(&network)).await?;
         Ok(network)
+    }
+
+    fn start_timeout(&self, reason: &str) -> InfraError {
+        let limit = self.plan.timeouts.start;
+        let message = format!("the network was not ready within timeouts.start = {limit}: {reason}");
+        InfraError::new(InfraCode::StartTimeout, message)
+    }
+
+    /// Like [`Self::start_timeout`], and adds the reason why the backend is still waiting.
+    fn backend_timeout(&self, summary: &str) -> InfraError {
+        match self.deployer.pending_reason().as_str() {
+            "" => self.start_timeout(summary),
+            reason => self.start_timeout(&format!("{summary}: {reason}")),
+        }
     }
 
     /// Brings a network that has its first block into the state on which the steps and the faults rely.
@@ -527,7 +536,7 @@ impl RunDriver {
     /// Creates the `Network` for started nodes, and starts its background work: searching the logs, observing the
     /// nodes, and renewing the faults' leases. `dialer` connects to the in-cluster observer, if there is one.
     fn connect(&self, ops: NodeOps, prepared: Prepared, dialer: Option<Dialer>) -> Result<Arc<Network>, InfraError> {
-        let (engine, over, plan) = (&self.engine, &self.over, &self.plan);
+        let Self { engine, over, plan, .. } = self;
         let network = Network::new(
             Arc::clone(plan),
             self.chain,
@@ -662,22 +671,21 @@ impl RunDriver {
 
     /// Records why the network's data was not saved. `result` is `None` if a signal has cancelled the saving.
     fn record_save_failure(&self, result: Option<Result<(), InfraError>>) {
-        let cancelled = || {
-            Err(InfraError::new(
-                InfraCode::SavedState,
-                "a signal has cancelled the saving of the data",
-            ))
+        let error = match result {
+            Some(Ok(())) => return,
+            Some(Err(error)) => error,
+            None => InfraError::new(InfraCode::SavedState, "a signal has cancelled the saving of the data"),
         };
-        if let Err(error) = result.unwrap_or_else(cancelled) {
-            // The records of a held run have ended.
-            tracing::warn!("{}", trialnet_model::error::with_causes(&error));
-            self.engine.record(error);
-        }
+        // The records of a held run have ended.
+        tracing::warn!("{}", trialnet_model::error::with_causes(&error));
+        self.engine.record(error);
     }
 
     /// Saves the state of the stopped network for later runs, if that is requested and the run has passed.
     async fn save_state(&self, network: &Network) -> Result<(), InfraError> {
-        if let Some(run_dir) = self.deployer.run_dir().filter(|_| self.keep == Keep::Always) {
+        if self.keep == Keep::Always
+            && let Some(run_dir) = self.deployer.run_dir()
+        {
             saved_state::save_manifest(network, run_dir).await?;
         }
         match &self.plan.network.data.save {
@@ -703,9 +711,10 @@ impl RunDriver {
     async fn should_hold(&self) -> bool {
         let Control { options, finished, .. } = &self.control;
         // The caller of an open-ended run waits for a ready network, and would not know that it must remove this one.
-        let has_started = match options.is_open_ended {
-            true => self.was_ready.load(Ordering::Relaxed),
-            false => self.network.get().is_some(),
+        let has_started = if options.is_open_ended {
+            self.was_ready.load(Ordering::Relaxed)
+        } else {
+            self.network.get().is_some()
         };
         let is_wanted = options.holds_on_failure && !finished.is_cancelled() && !self.cancel.stop.is_cancelled();
         is_wanted && has_started && self.engine.verdict().await <= Verdict::Infrastructure
@@ -781,4 +790,9 @@ async fn quote_unresponsive_node(network: &Network) -> String {
         "{TAIL_LABEL}{node}: {}",
         lines[lines.len().saturating_sub(LINES)..].join(" | ")
     )
+}
+
+/// Whether the network has recovered, or the judge has stopped waiting for that.
+fn has_settled(judge: &Judge) -> bool {
+    judge.view().is_settled() || judge.is_settle_over()
 }

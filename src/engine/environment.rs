@@ -138,29 +138,27 @@ fn export_network(
     } else {
         &[]
     };
-    let mut set = |name: &str, value| {
-        env.insert(
-            format!("TRIALNET_{prefix}{name}").to_uppercase().replace('-', "_"),
-            value,
-        )
-    };
-    set("chain-id", chain_id(&network.plan));
+    env.insert(variable_name(prefix, "chain-id"), chain_id(&network.plan));
     let accounts = trialnet_chain::describe_accounts(network.chain, &network.plan);
     for account in accounts.as_array().into_iter().flatten() {
-        let text = |field: &str| account[field].as_str().unwrap_or_default().to_owned();
+        let name = account["name"].as_str().unwrap_or_default();
         for field in ["address", "private_key", "mnemonic"] {
-            if !text(field).is_empty() {
-                set(&format!("account-{}-{field}", text("name")), text(field));
+            if let Some(value) = account[field].as_str()
+                && !value.is_empty()
+            {
+                env.insert(
+                    variable_name(prefix, &format!("account-{name}-{field}")),
+                    value.to_owned(),
+                );
             }
         }
     }
+    let peer_ports = network.plan.network.peer_port_names();
     for (name, node) in &addresses.nodes {
-        let peer_ports = network.plan.network.peer_port_names();
-        for (port, number) in node
-            .ports
-            .iter()
-            .filter(|(port, _)| !peer_ports.contains(&port.as_str()))
-        {
+        for (port, number) in &node.ports {
+            if peer_ports.contains(&port.as_str()) {
+                continue;
+            }
             let fixed = published
                 .iter()
                 .find(|fixed| fixed.node == *name && fixed.port == *port);
@@ -169,19 +167,28 @@ fn export_network(
                 None => format!("http://{}:{number}", node.host),
             };
             if name == rpc_node {
-                set(port, url.clone());
+                env.insert(variable_name(prefix, port), url.clone());
             }
-            set(&format!("{port}-{name}"), url);
+            env.insert(variable_name(prefix, &format!("{port}-{name}")), url);
         }
     }
 }
 
+fn variable_name(prefix: &str, name: &str) -> String {
+    format!("TRIALNET_{prefix}{name}").to_uppercase().replace('-', "_")
+}
+
 /// Returns the error of a port-forward to any port of a network, if one is down.
 fn find_lost_port_forward(network: &Network) -> Option<String> {
-    let addresses = network.host_addresses();
-    let ports = (addresses.nodes.iter()).flat_map(|(name, node)| node.ports.keys().map(move |port| (name, port)));
-    let endpoints = ports.filter_map(|(name, port)| network.ops.nodes.endpoint(name, port).ok());
-    let mut failures = endpoints.filter_map(|endpoint| endpoint.port_forward?.last_failure());
-    let lost = failures.find(|(cause, _)| matches!(cause, RpcFailure::PortForward | RpcFailure::Opening));
-    lost.map(|(_, error)| error)
+    for (name, node) in &network.host_addresses().nodes {
+        for port in node.ports.keys() {
+            if let Ok(endpoint) = network.ops.nodes.endpoint(name, port)
+                && let Some(forward) = endpoint.port_forward
+                && let Some((RpcFailure::PortForward | RpcFailure::Opening, error)) = forward.last_failure()
+            {
+                return Some(error);
+            }
+        }
+    }
+    None
 }

@@ -18,34 +18,38 @@ const RETRY_INTERVAL: Ms = Ms(250);
 /// last one has afterwards. The caller sets the timeout, and then finds in `last_failure` why a request was repeated.
 pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Option<String>) -> Result<u64, InfraError> {
     let planned = &network.plan.network;
-    let Some(requests) = planned
-        .queries()
-        .map(|queries| &queries.init)
-        // Pods that make their own genesis also set up their own chain.
-        .filter(|init| !init.is_empty() && !network.plan.has_own_genesis())
-    else {
+    let Some(queries) = planned.queries() else {
         return Ok(0);
     };
-    let started = || planned.nodes.iter().filter(|node| node.start == Start::Auto);
-    if started().all(|node| planned.data.heights.contains_key(&node.name)) {
+    let requests = &queries.init;
+    // Pods that make their own genesis also set up their own chain.
+    if requests.is_empty() || network.plan.has_own_genesis() {
+        return Ok(0);
+    }
+    let started: Vec<&Node> = planned.nodes.iter().filter(|node| node.start == Start::Auto).collect();
+    if started.iter().all(|node| planned.data.heights.contains_key(&node.name)) {
         return Ok(0);
     }
     // A request to one node may involve the others, as a key generation does.
-    join_all(started().map(|node| wait_until_listening(status_client(network, &node.name)))).await;
-    let (mut new_nodes, mut height) = (Vec::new(), 0);
-    for node in started() {
+    let clients = started.iter().map(|node| status_client(network, &node.name));
+    join_all(clients.map(wait_until_listening)).await;
+    let mut new_nodes = Vec::new();
+    let mut height = 0;
+    for &node in &started {
         match read_initial_height(network, &node.name).await {
             Some(initial) => height = initial.max(height),
             None => new_nodes.push(node),
         }
     }
-    let is_new_network = new_nodes.len() == started().count();
+    let is_new_network = new_nodes.len() == started.len();
     for (position, Node { name, .. }) in new_nodes.iter().enumerate() {
         let rpc = status_client(network, name);
         while rpc.status().await.is_ok_and(|status| status.height < height) {
             sleep(RETRY_INTERVAL.duration()).await;
         }
-        let variables = (rpc.connection().node_variables())
+        let variables = rpc
+            .connection()
+            .node_variables()
             .with("first", &(is_new_network && position == 0).into())
             .with("last", &(is_new_network && position + 1 == new_nodes.len()).into());
         for InitRequest { request, only_if } in requests {
@@ -81,12 +85,12 @@ fn status_client(network: &Network, node: &str) -> Rpc {
 
 /// Resolves when the node's RPC port accepts connections, even if the node has no height yet.
 async fn wait_until_listening(rpc: Rpc) {
-    let is_unreachable = |cause: RpcFailure| cause == RpcFailure::Refused || cause.is_infrastructure();
-    while rpc
-        .status()
-        .await
-        .is_err_and(|error| is_unreachable(error.to_failure().0))
-    {
+    loop {
+        let Err(error) = rpc.status().await else { return };
+        let (cause, _) = error.to_failure();
+        if cause != RpcFailure::Refused && !cause.is_infrastructure() {
+            return;
+        }
         sleep(RETRY_INTERVAL.duration()).await;
     }
 }

@@ -87,8 +87,10 @@ impl Inspector {
     /// Returns the log file of each component of a node or service.
     #[must_use]
     pub fn log_files(&self, node: &str) -> BTreeMap<String, PathBuf> {
-        let with_file = |component: &String| (component.clone(), self.network.ops.nodes.log(node, component));
-        self.components(node).map(with_file).collect()
+        let nodes = &self.network.ops.nodes;
+        self.components(node)
+            .map(|component| (component.clone(), nodes.log(node, component)))
+            .collect()
     }
 
     /// Reads the state of each node, and then of each service.
@@ -112,8 +114,10 @@ impl Inspector {
         args: Vec<String>,
         timeout: Ms,
     ) -> Result<ExecOutput, InfraError> {
-        let is_selected = |name: &&String| component.is_none_or(|component| component == *name);
-        let Some(component) = self.components(node).find(is_selected) else {
+        let selected = self
+            .components(node)
+            .find(|name| component.is_none_or(|component| component == *name));
+        let Some(component) = selected else {
             let known = self.components(node).join(", ");
             let message = format!("{node} has no such component; its components are {known}");
             return Err(InfraError::new(InfraCode::InvalidRequest, message));
@@ -154,7 +158,10 @@ impl Inspector {
             let mut components = processes.components.iter();
             components.all(|component| component.run == ExecutionState::Running)
         });
-        let Some(rpc) = self.network.rpc.get(name).filter(|_| may_respond) else {
+        if !may_respond {
+            return snapshot;
+        }
+        let Some(rpc) = self.network.rpc.get(name) else {
             return snapshot;
         };
         let (status, version, peers) = tokio::join!(

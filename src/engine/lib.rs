@@ -165,7 +165,9 @@ pub async fn run_networks(setups: Vec<Setup<'_>>) -> Vec<Finished> {
 }
 
 async fn execute(setup: Setup<'_>, coordinator: Coordinator) -> Finished {
-    let (plan, clock, abort) = (setup.plan, Clock::start(), CancellationToken::new());
+    let plan = setup.plan;
+    let clock = Clock::start();
+    let abort = CancellationToken::new();
     let (engine, inbox) = dispatcher::channel(setup.records, setup.events);
     let mut dispatcher = Dispatcher::new(&plan, clock, setup.sink, abort.clone());
     dispatcher.process_now(Record::Begin {

@@ -9,14 +9,13 @@ pub fn all_links(plan: &Plan) -> Vec<LinkId> {
 }
 
 pub(crate) fn link_ids(plan: &Plan, pairs: &[(usize, usize)]) -> Vec<LinkId> {
-    let name = |index: usize| plan.network.nodes[index].name.clone();
-    let link = |(&(from, to), port): (&(usize, usize), &str)| LinkId {
-        from: name(from),
-        to: name(to),
-        port: port.to_owned(),
-    };
+    let nodes = &plan.network.nodes;
     itertools::iproduct!(pairs, plan.network.peer_port_names())
-        .map(link)
+        .map(|(&(from, to), port)| LinkId {
+            from: nodes[from].name.clone(),
+            to: nodes[to].name.clone(),
+            port: port.to_owned(),
+        })
         .collect()
 }
 

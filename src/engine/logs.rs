@@ -212,8 +212,11 @@ impl Logs {
     /// Notes that a step other than an expectation begins. Only later lines can meet the next `expect.log`.
     pub(super) fn mark_action(&self) {
         let mut search = lock(&self.search);
-        let measure = |source: &Source| Some((source.path.clone(), std::fs::metadata(&source.path).ok()?.len()));
-        search.lengths_at_last_action = search.sources.iter().filter_map(measure).collect();
+        let lengths = search.sources.iter().filter_map(|source| {
+            let metadata = std::fs::metadata(&source.path).ok()?;
+            Some((source.path.clone(), metadata.len()))
+        });
+        search.lengths_at_last_action = lengths.collect();
     }
 
     /// Notes from where the expectation `step`, which begins now, counts lines.
@@ -336,9 +339,13 @@ impl Logs {
             }
             Some(gaps)
         };
-        let gaps = tokio::time::timeout(timeout.duration(), reading).await.ok().flatten();
-        let late = |node: &NodeName| (node.clone(), format!("reading the log timed out after {timeout}"));
-        let gaps: Gaps = gaps.unwrap_or_else(|| nodes.iter().map(late).collect());
+        let gaps: Gaps = match tokio::time::timeout(timeout.duration(), reading).await {
+            Ok(Some(gaps)) => gaps,
+            Ok(None) | Err(_) => {
+                let reason = format!("reading the log timed out after {timeout}");
+                nodes.iter().map(|node| (node.clone(), reason.clone())).collect()
+            }
+        };
         if search.has_expectation || !gaps.is_empty() {
             self.engine.record(Record::LogsRead { step, gaps });
         }

@@ -161,5 +161,7 @@ impl ObjectVariables {
 }
 
 fn require_namespace<'a>(deployer: &'a dyn Deployer, group: &str) -> Result<&'a dyn Namespace, InfraError> {
-    (deployer.namespace_of(Some(group))).ok_or_else(|| unsupported("create Kubernetes objects"))
+    deployer
+        .namespace_of(Some(group))
+        .ok_or_else(|| unsupported("create Kubernetes objects"))
 }

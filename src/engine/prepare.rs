@@ -25,7 +25,7 @@ use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, Capability, Ms, NodeName, ObserveFrom, Plan, Step, SyncMode};
+use trialnet_model::{Action, Capability, Ms, Node, NodeName, ObserveFrom, Plan, Step, SyncMode};
 use trialnet_observer::pod::{ClientSource, Settings as ObserverSettings};
 use trialnet_state::{Manifest, hash_copied_genesis, restore_genesis};
 use trialnet_tasks::try_join_all;
@@ -82,8 +82,11 @@ impl Prepared {
             questions.check_config(steps, false)
         )?;
         if let Action::Upgrade(upgrade) = &step.action {
-            let render = |plan: &Plan| inputs.render_completed(plan, chain);
-            let specs = run_blocking(|| render_upgrades(plan, &self.rendered, chain.info().halt_key, render));
+            let specs = run_blocking(|| {
+                render_upgrades(plan, &self.rendered, chain.info().halt_key, |plan| {
+                    inputs.render_completed(plan, chain)
+                })
+            });
             let specs = specs.context(InfraCode::Render, RENDER_FAILED)?;
             let own = specs.iter().filter(|((_, id), _)| *id == upgrade.id || id == INITIAL);
             let own: Vec<NodeSpec> = own.map(|(_, spec)| spec.clone()).collect();
@@ -146,7 +149,10 @@ impl RenderInputs {
             node.config
                 .extend(self.settings.get(&node.name).cloned().unwrap_or_default());
         }
-        (plan.network.overrides.account_numbers).extend(self.account_numbers.clone());
+        plan.network
+            .overrides
+            .account_numbers
+            .extend(self.account_numbers.clone());
         plan
     }
 
@@ -204,12 +210,16 @@ pub(crate) async fn prepare(
         questions.check_config(&plan.steps, true)
     )?;
     let mut inputs = RenderInputs {
-        reported: (plan.versions.keys())
+        reported: plan
+            .versions
+            .keys()
             .filter_map(|name| Some((name.clone(), versions.reported(plan, name)?)))
             .collect(),
         addresses: addresses.clone(),
         detected: chain.detect(plan, &outputs).context(InfraCode::Render, RENDER_FAILED)?,
-        settings: (plan.network.differing_nodes(Difference::Settings))
+        settings: plan
+            .network
+            .differing_nodes(Difference::Settings)
             .map(|node| (node.name.clone(), draw_settings(chain, plan, node, &outputs)))
             .collect(),
         outputs,
@@ -287,7 +297,14 @@ async fn prepare_existing_nodes(
     deployer: &dyn Deployer,
 ) -> Result<Prepared, InfraError> {
     deployer.reserve(&node_requests(plan, chain), &all_links(plan)).await?;
-    let spec = |node: &trialnet_model::Node| NodeSpec {
+    let mut prepared = Prepared::default();
+    prepared.rendered.nodes = plan.network.nodes.iter().map(attached_spec).collect();
+    Ok(prepared)
+}
+
+/// Returns the spec of a node that runs already, of which trialnet knows only the RPC port.
+fn attached_spec(node: &Node) -> NodeSpec {
+    NodeSpec {
         name: node.name.clone(),
         components: vec![Component {
             name: "found".to_owned(),
@@ -303,21 +320,19 @@ async fn prepare_existing_nodes(
         }],
         volumes: Vec::new(),
         started: true,
-    };
-    let mut prepared = Prepared::default();
-    prepared.rendered.nodes = plan.network.nodes.iter().map(spec).collect();
-    Ok(prepared)
+    }
 }
 
 /// Returns the ports and volumes to reserve for each node, and then for each service.
 pub fn node_requests(plan: &Plan, chain: &dyn Chain) -> Vec<NodeRequest> {
     let layout = chain.layout(&plan.network);
-    let request = |node: &NodeName| {
+    let mut requests = Vec::new();
+    for node in plan.target_names() {
         let NodeLayout { ports, volumes, .. } = plan.service(node).map_or_else(|| layout.clone(), service_layout);
         let node = node.clone();
-        NodeRequest { node, ports, volumes }
-    };
-    plan.target_names().map(request).collect()
+        requests.push(NodeRequest { node, ports, volumes });
+    }
+    requests
 }
 
 /// Generates the spec that each node has after each of the plan's upgrades. Settings of earlier upgrades carry over.
@@ -333,16 +348,9 @@ pub fn render_upgrades(
     render: impl Fn(&Plan) -> Result<Rendered, ChainError>,
 ) -> Result<UpgradeSpecs, ChainError> {
     let mut specs = UpgradeSpecs::new();
-    let mut store = |upgrade: &str, spec: &NodeSpec| {
-        let mut spec = spec.clone();
-        // A node is always started before it is upgraded.
-        spec.started = true;
-        specs.insert((spec.name.clone(), upgrade.to_owned()), spec);
-    };
-    let includes = |upgrade: &Upgrade, name: &str| upgrade.nodes().any(|node| node == name);
     for spec in &rendered.nodes {
         if plan.upgrades().any(|(_, upgrade)| includes(upgrade, &spec.name)) {
-            store(INITIAL, spec);
+            store_spec(&mut specs, INITIAL, spec);
         }
     }
     let mut now = plan.clone();
@@ -368,15 +376,11 @@ pub fn render_upgrades(
                 });
             }
             if let Some(key) = halt_key {
-                let first_halt_from = |first_step: usize| {
-                    let mut later = plan.upgrades().filter(|(at, _)| at.index >= first_step);
-                    later.find_map(|(_, other)| other.halt.filter(|_| includes(other, &node.name)))
-                };
                 // If no step halts the node, the scenario's own value of the key is kept.
-                match (first_halt_from(step.index + 1), first_halt_from(0)) {
-                    (Some(height), _) => drop(node.config.insert(key.to_owned(), height.into())),
-                    (None, Some(_)) => drop(node.config.remove(key)),
-                    (None, None) => {}
+                if let Some(height) = first_halt(plan, &node.name, step.index + 1) {
+                    node.config.insert(key.to_owned(), height.into());
+                } else if first_halt(plan, &node.name, 0).is_some() {
+                    node.config.remove(key);
                 }
             }
         }
@@ -384,15 +388,17 @@ pub fn render_upgrades(
             && let (Some(from), Some(to)) = (now.node_index(from), now.node_index(to))
         {
             let nodes = &mut now.network.nodes;
-            let keys = (nodes[from].key_owner().clone(), nodes[to].key_owner().clone());
-            (nodes[to].signs_as, nodes[from].signs_as) = (Some(keys.0), Some(keys.1));
+            let moved_key = nodes[from].key_owner().clone();
+            let replaced_key = nodes[to].key_owner().clone();
+            nodes[to].signs_as = Some(moved_key);
+            nodes[from].signs_as = Some(replaced_key);
         }
         for (spec, old) in render(&now)?.nodes.into_iter().zip(&mut previous) {
             if includes(upgrade, &spec.name) {
                 if let Some(component) = upgrade.component() {
                     require_same_rest(old, &spec, component)?;
                 }
-                store(&upgrade.id, &spec);
+                store_spec(&mut specs, &upgrade.id, &spec);
                 *old = spec;
             }
         }
@@ -400,15 +406,32 @@ pub fn render_upgrades(
     Ok(specs)
 }
 
+fn store_spec(specs: &mut UpgradeSpecs, upgrade: &str, spec: &NodeSpec) {
+    let mut spec = spec.clone();
+    // A node is always started before it is upgraded.
+    spec.started = true;
+    specs.insert((spec.name.clone(), upgrade.to_owned()), spec);
+}
+
+fn includes(upgrade: &Upgrade, name: &str) -> bool {
+    upgrade.nodes().any(|node| node == name)
+}
+
+/// Returns the halt height of the node's first upgrade that has one, from the step `first_step` on.
+fn first_halt(plan: &Plan, node: &str, first_step: usize) -> Option<u64> {
+    plan.upgrades()
+        .filter(|(step, upgrade)| step.index >= first_step && includes(upgrade, node))
+        .find_map(|(_, upgrade)| upgrade.halt)
+}
+
 /// Checks that two specs of a node differ only in the program, arguments and environment of `component`.
 fn require_same_rest(old: &NodeSpec, new: &NodeSpec, component: &str) -> Result<(), ChainError> {
     for (old, changed) in old.components.iter().zip(&new.components) {
-        let is_same_command = || old.args == changed.args && old.env == changed.env;
         let difference = if old.files != changed.files {
             "the node's files".to_owned()
         } else if old.user != changed.user {
             format!("the user of {}", old.name)
-        } else if old.name != component && !is_same_command() {
+        } else if old.name != component && (old.args != changed.args || old.env != changed.env) {
             format!("the command line or environment of {}", old.name)
         } else {
             continue;
@@ -446,9 +469,9 @@ pub fn observer(plan: &Plan, chain: &'static dyn Chain, rendered: &Rendered) -> 
         ports: ports.map(|port| (port.name.to_string(), port.number)).collect(),
         config: observer_config(plan, chain, &rendered.keys, Vec::new()),
     };
-    let target = |node: &trialnet_model::Node| (node.name.clone(), RPC.to_owned());
+    let nodes = &plan.network.nodes;
     Some(Observer {
-        targets: plan.network.nodes.iter().map(target).collect(),
+        targets: nodes.iter().map(|node| (node.name.clone(), RPC.to_owned())).collect(),
         settings: serde_json::to_value(settings).expect("settings have only string keys"),
     })
 }
@@ -484,15 +507,14 @@ pub(crate) fn validators(plan: &Plan, chain: &dyn Chain, keys: &ExternalKeys) ->
     if !plan.can_identify_validators() {
         return BTreeMap::new();
     }
-    let named = |node: &trialnet_model::Node| {
-        let key = validator_key(chain, plan, keys, &node.name)?;
-        Some((key.address.to_uppercase(), node.name.clone()))
-    };
-    // A double signer has its validator's address, which must map to the validator.
-    let owners = plan
-        .network
-        .nodes
-        .iter()
-        .filter(|node| node.double_signs_as().is_none());
-    owners.filter_map(named).collect()
+    let mut names = BTreeMap::new();
+    for node in &plan.network.nodes {
+        // A double signer has its validator's address, which must map to the validator.
+        if node.double_signs_as().is_none()
+            && let Some(key) = validator_key(chain, plan, keys, &node.name)
+        {
+            names.insert(key.address.to_uppercase(), node.name.clone());
+        }
+    }
+    names
 }

@@ -45,8 +45,11 @@ impl Listeners {
 
     /// Forwards connections to the `nodes` until the returned tasks are dropped.
     pub(crate) fn forward(self, nodes: &HostClients) -> JoinSet<()> {
-        let serve = |(listener, published)| accept_clients(listener, published, nodes.clone());
-        self.0.into_iter().map(serve).collect()
+        let mut tasks = JoinSet::new();
+        for (listener, published) in self.0 {
+            tasks.spawn(accept_clients(listener, published, nodes.clone()));
+        }
+        tasks
     }
 }
 

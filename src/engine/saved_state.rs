@@ -93,12 +93,13 @@ pub(crate) async fn save_manifest(network: &Network, run_dir: &Path) -> Result<(
     let Some(manifest) = describe_state(network).await else {
         return Ok(());
     };
-    let write = || {
-        let homes = run_dir.join("homes");
-        create_private(&homes.join(MANIFEST))?.write_all(&serde_json::to_vec(&Versioned::new(&manifest))?)?;
-        write_inventory(&homes, &manifest)
-    };
-    write().context(InfraCode::SavedState, "cannot describe the kept data")
+    write_manifest(&run_dir.join("homes"), &manifest).context(InfraCode::SavedState, "cannot describe the kept data")
+}
+
+fn write_manifest(homes: &Path, manifest: &Manifest) -> io::Result<()> {
+    let mut file = create_private(&homes.join(MANIFEST))?;
+    file.write_all(&serde_json::to_vec(&Versioned::new(manifest))?)?;
+    write_inventory(homes, manifest)
 }
 
 /// Saves the files of the stopped nodes and of the services. An existing archive is replaced only by a complete one.
@@ -174,18 +175,11 @@ pub(crate) fn add_initial_data(
     runs_in_place: bool,
 ) -> io::Result<Vec<NodeSpec>> {
     let data = &plan.network.data;
-    let of_target = |name: &str| scratch.join(format!("{name}.tar"));
     let has_saved_data = runs_in_place && data.from == data.state_dir;
-    let to_archive = |name: &str, files| match files {
-        SavedFiles::Kept(selection) => pack(&selection, "", &of_target(name)),
-        SavedFiles::Packed(section) => {
-            let progress = Progress::start(format!("reading the data of {name}"), section.size());
-            let mut reader = io::BufReader::with_capacity(1 << 20, progress.track(section));
-            io::copy(&mut reader, &mut create_private(&of_target(name))?).map(drop)
-        }
-    };
     if !has_saved_data {
-        visit_saved_files(plan, chain, to_archive)?;
+        visit_saved_files(plan, chain, |name, files| {
+            write_archive(name, files, &archive_path(scratch, name))
+        })?;
     }
     // Nodes with the same directory share its archive.
     let mut packed = BTreeMap::new();
@@ -193,12 +187,13 @@ pub(crate) fn add_initial_data(
     for spec in &mut specs {
         let path = match data.directories.get(&spec.name) {
             _ if data.heights.contains_key(&spec.name) && has_saved_data => continue,
-            _ if data.heights.contains_key(&spec.name) => of_target(&spec.name),
+            _ if data.heights.contains_key(&spec.name) => archive_path(scratch, &spec.name),
             Some(DataDirectory { from, to, .. }) => match packed.entry((from, to)) {
                 Entry::Occupied(entry) => PathBuf::clone(entry.get()),
                 Entry::Vacant(entry) => {
-                    pack(&DataDirectory::select_files(from)?, to, &of_target(&spec.name))?;
-                    entry.insert(of_target(&spec.name)).clone()
+                    let path = archive_path(scratch, &spec.name);
+                    pack(&DataDirectory::select_files(from)?, to, &path)?;
+                    entry.insert(path).clone()
                 }
             },
             None => continue,
@@ -217,6 +212,22 @@ pub(crate) fn add_initial_data(
         spec.components[0].files.insert(0, archive);
     }
     Ok(specs)
+}
+
+fn archive_path(scratch: &Path, name: &str) -> PathBuf {
+    scratch.join(format!("{name}.tar"))
+}
+
+/// Writes the saved files of the node or service `name` to an archive at `path`.
+fn write_archive(name: &str, files: SavedFiles, path: &Path) -> io::Result<()> {
+    match files {
+        SavedFiles::Kept(selection) => pack(&selection, "", path),
+        SavedFiles::Packed(section) => {
+            let progress = Progress::start(format!("reading the data of {name}"), section.size());
+            let mut reader = io::BufReader::with_capacity(1 << 20, progress.track(section));
+            io::copy(&mut reader, &mut create_private(path)?).map(drop)
+        }
+    }
 }
 
 /// Writes the tar file `to`, in which the selected files are below `prefix`.

@@ -90,12 +90,12 @@ impl StateKeeper {
         if self.dir.is_deleted() {
             return Ok(());
         }
-        let write = || {
+        let written = run_blocking(|| {
             let mut manifest = describe(network, versions)?;
             manifest.mark_killed(find_killed(network));
             Ok::<_, BoxError>(self.dir.write_checkpoint(&manifest)?)
-        };
-        run_blocking(write).context(InfraCode::SavedState, self.describe_failure())
+        });
+        written.context(InfraCode::SavedState, self.describe_failure())
     }
 
     /// Stops the nodes and services that still run, and saves the network. Only if the run `has_passed` must the next
@@ -112,8 +112,10 @@ impl StateKeeper {
             let mut started = network.faults.started_nodes();
             started.retain(|name| manifest.heights.contains_key(name));
             stop_network(network).await;
-            for name in started.iter().filter(|_| !self.is_in_place) {
-                self.download_with_retries(network, name).await?;
+            if !self.is_in_place {
+                for name in &started {
+                    self.download_with_retries(network, name).await?;
+                }
             }
             manifest.mark_killed(find_killed(network));
             Ok::<_, BoxError>(run_blocking(|| self.dir.save(&manifest).and_then(|()| self.dir.end()))?)
@@ -161,9 +163,10 @@ pub(crate) async fn read_versions(network: &Network) -> Versions {
 }
 
 fn describe(network: &Network, versions: Versions) -> Result<Manifest, BoxError> {
-    let (started, earlier) = (network.faults.started_nodes(), &network.plan.network.data.heights);
-    let has_data = |name: &str| started.contains(name) || earlier.contains_key(name);
-    let manifest = describe_setup(network, has_data).ok_or("trialnet did not create these nodes")?;
+    let started = network.faults.started_nodes();
+    let earlier = &network.plan.network.data.heights;
+    let manifest = describe_setup(network, |name| started.contains(name) || earlier.contains_key(name))
+        .ok_or("trialnet did not create these nodes")?;
     Ok(Manifest { versions, ..manifest })
 }
 

@@ -49,7 +49,8 @@ pub(crate) fn is_rejection(network: &Network, error: &RpcError) -> bool {
 /// Returns whether a node's reason for rejecting a transaction, or the log of its failure in a block, shows that
 /// trialnet built the transaction wrongly.
 pub(crate) fn is_malformed(network: &Network, log: &str) -> bool {
-    (network.chain.capabilities().transactions).is_some_and(|transactions| transactions.is_malformed(log))
+    let transactions = network.chain.capabilities().transactions;
+    transactions.is_some_and(|transactions| transactions.is_malformed(log))
 }
 
 /// Returns whether a node has rejected a transaction for a part that trialnet has chosen, and not for its content.
@@ -162,12 +163,15 @@ where
     let deadline = Instant::now() + network.plan.timeouts.settle.duration();
     loop {
         let is_syncing = rpc.read_sync_status().await.ok().map(|status| status.catching_up);
-        let has_time = || Instant::now() < deadline;
-        match send().await {
+        let result = send().await;
+        let may_be_syncing = match &result {
             // A node without a status may have started between the two requests.
-            Err(SendError::Rpc(error)) if is_rejection(network, &error) && is_syncing != Some(false) && has_time() => {}
-            Err(SendError::Build(_)) if is_syncing == Some(true) && has_time() => {}
-            result => return result,
+            Err(SendError::Rpc(error)) => is_rejection(network, error) && is_syncing != Some(false),
+            Err(SendError::Build(_)) => is_syncing == Some(true),
+            _ => false,
+        };
+        if !may_be_syncing || Instant::now() >= deadline {
+            return result;
         }
         tokio::time::sleep(POLL_INTERVAL.duration()).await;
     }

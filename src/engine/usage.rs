@@ -25,7 +25,9 @@ async fn measure_processes_periodically(network: Arc<Network>) {
     loop {
         let begun = Instant::now();
         let nodes = network.ops.nodes.measure_processes().await;
-        let cpu = (nodes.iter()).filter_map(|(node, usage)| Some((node.clone(), usage.millicores? as f64 / 1000.0)));
+        let cpu = nodes
+            .iter()
+            .filter_map(|(node, usage)| Some((node.clone(), usage.millicores? as f64 / 1000.0)));
         record(&network, BuiltinSeries::Cpu, begun, cpu.collect());
         let memory = nodes.into_iter().map(|(node, usage)| (node, usage.memory as f64));
         record(&network, BuiltinSeries::Memory, begun, memory.collect());
@@ -41,7 +43,7 @@ async fn measure_data_periodically(network: Arc<Network>) {
         sleep_until(begun + MEASUREMENT_INTERVAL.duration()).await;
         let is_tested = network
             .engine
-            .wait_for(|judge| judge.tests(BuiltinSeries::DataSize).then_some(()));
+            .wait_for_condition(|judge| judge.tests(BuiltinSeries::DataSize));
         drop(tokio::time::timeout_at(due, is_tested).await);
     }
 }

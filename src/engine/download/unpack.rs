@@ -86,7 +86,10 @@ fn add_entry(unpacker: &mut Unpacker<'_>, name: &Path, kind: Kind, content: impl
         Kind::File(mode) => (Kind::File(0o600), mode & 0o111 != 0),
         link => (link, false),
     };
-    (unpacker.add(name, kind)?).map_or(Ok(()), |file| write_file(file, content, is_executable))
+    match unpacker.add(name, kind)? {
+        Some(file) => write_file(file, content, is_executable),
+        None => Ok(()),
+    }
 }
 
 /// Fills a file. A program is always made executable, because many `.zip` files have no permissions.
