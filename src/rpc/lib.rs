@@ -37,7 +37,7 @@ pub use protocol::{CometOptions, Protocol};
 pub use query::QueryClient;
 pub use refusal::RefusalKind;
 pub use request::{RESPONSE, RenderedRequest};
-pub use subscription::{Event, Events};
+pub use subscription::{COMET_EVENTS, Event, Events, comet_equalities};
 pub use tls::is_dns_name;
 use trialnet_model::Ms;
 use trialnet_model::record::Header;

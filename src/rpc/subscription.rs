@@ -21,6 +21,37 @@ const HEIGHT_POINTERS: [&str; 6] = [
     "/params/result/blockNumber",
 ];
 
+/// The values of `tm.event` in CometBFT 0.34 to 1.0 (`types/events.go`). A node accepts any other, and sends nothing.
+pub const COMET_EVENTS: [&str; 19] = [
+    "CompleteProposal",
+    "Lock",
+    "NewBlock",
+    "NewBlockEvents",
+    "NewBlockHeader",
+    "NewEvidence",
+    "NewRound",
+    "NewRoundStep",
+    "PendingTx",
+    "Polka",
+    "ProposalBlockPart",
+    "Relock",
+    "TimeoutPropose",
+    "TimeoutWait",
+    "Tx",
+    "Unlock",
+    "ValidBlock",
+    "ValidatorSetUpdates",
+    "Vote",
+];
+
+/// Returns the key and the text of each condition like `tm.event='Tx'` in a CometBFT query.
+pub fn comet_equalities(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    query.split(" AND ").filter_map(|condition| {
+        let (key, value) = condition.split_once('=')?;
+        Some((key.trim(), value.trim().strip_prefix('\'')?.strip_suffix('\'')?))
+    })
+}
+
 /// An event of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event {

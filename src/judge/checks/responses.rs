@@ -191,11 +191,14 @@ fn evaluate_failure(view: &View, node_id: NodeId, ledger: &Ledger) -> Evaluation
         "" => String::new(),
         detail => format!(" ({detail})"),
     };
-    let observed = format!(
+    let mut observed = format!(
         "{} for {}{process}{detail}",
         describe_cause(streak.cause),
         format_duration(duration)
     );
+    if code == FindingCode::Infra(InfraCode::PortForward) && is_every_node_disconnected(view) {
+        observed.push_str("; no other node can be reached either, so check the connection to the API server");
+    }
     let expected = if node.is_disconnected() {
         "a connection from trialnet to the node"
     } else {

@@ -171,3 +171,27 @@ fn a_node_must_return_after_a_tolerated_pod_deletion() {
     sim.run(6000);
     assert_eq!(sim.tear_down().verdict, Verdict::LivenessFailed);
 }
+
+#[test]
+fn a_pod_that_restarts_without_most_of_its_blocks_does_not_blame_the_chain() {
+    for (is_attached, lost, code) in [
+        (true, 15, "deploy/no-volume"),
+        (true, 3, "safety/height-regression"),
+        (false, 15, "safety/height-regression"),
+    ] {
+        let mut plan = plan(4);
+        if is_attached {
+            plan.network.attach = attached_plan().0.network.attach;
+        }
+        let mut sim = Sim::up(&plan);
+        sim.sample(0, 20);
+        sim.at += 1;
+        sim.exited(0, true);
+        sim.started(0, 2);
+        sim.sample(0, 20 - lost);
+        let report = sim.tear_down();
+        let codes = report.findings.iter().map(|finding| finding.code.as_str());
+        let about_data = codes.filter(|code| code.starts_with("safety/") || code.starts_with("deploy/"));
+        assert_eq!(about_data.collect::<Vec<_>>(), [code], "{:#?}", report.findings);
+    }
+}

@@ -300,11 +300,13 @@ finding_codes! {
          because stopping them could cost the network its quorum.";
     // Expectations.
     DeployNoVolume = "deploy/no-volume", Nothing,
-        "a deployed pod would lose its data",
+        "one of your pods does not keep its data",
         "The scenario deletes, evicts or replaces a pod of a group with `deploy`, and that pod has no persistent \
-         volume. This is a defect of the chart, its values or the manifest, not of the chain, so the run ends at \
-         once. Many charts use an `emptyDir` unless a value such as `persistence.enabled` is set. To test a deletion \
-         that is meant to lose the data, declare that with `persistence = \"memory\"` and `wipe = true`.";
+         volume. Or a deployed or attached node has restarted without most of its blocks, as it does if its data \
+         directory is not on its volume. This is a defect of the chart, its values or the manifest, not of the chain, \
+         so the run ends at once. Many charts use an `emptyDir` unless a value such as `persistence.enabled` is set. \
+         To test a deletion that is meant to lose the data, declare that with `persistence = \"memory\"` and \
+         `wipe = true`.";
     ExpectCommand = "expect/command", Services,
         "the command of a `run` step did not exit as expected",
         "The finding has the line that states the cause. The output of the command's last execution is in \

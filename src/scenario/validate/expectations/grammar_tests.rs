@@ -220,8 +220,16 @@ fn the_value_of_the_main_key_stands_for_the_table_of_every_step() {
 fn a_test_that_depends_on_the_times_of_the_readings_is_refused() {
     for (refused, accepted) in [
         (
-            "subscription = { query = 'a', at_most = 0 }",
-            "subscription = { query = 'a', at_most = 0, for = '9s' }",
+            "subscription = { request = 'a', at_most = 0 }",
+            "subscription = { request = 'a', at_most = 0, for = '9s' }",
+        ),
+        (
+            "restarts = { at_most = 0, within = '9s' }",
+            "restarts = { at_least = 1, within = '9s' }",
+        ),
+        (
+            "height = { at_most = 30, within = '9s' }",
+            "height = { at_most = 30, for = '9s' }",
         ),
         (
             "progress = { blocks = 3, for = '9s' }",
@@ -245,6 +253,30 @@ fn a_test_that_depends_on_the_times_of_the_readings_is_refused() {
         assert!(refused.as_ref().unwrap_err().contains("meaning"), "{refused:?}");
         accepted.unwrap();
     }
+}
+
+#[test]
+fn a_query_that_may_match_nothing_is_refused() {
+    let validate_keys = |keys: &str| {
+        let step = format!("[[steps]]\nexpect.subscription = {{ {keys} }}");
+        validate(&parse_example(&step))
+    };
+    for (keys, error) in [
+        (r#"query = " ""#, "requires either `query`"),
+        (r#"query = "tm.event='NewBlok'""#, "did you mean `NewBlock`"),
+        (r#"query = "tm.event='Fork'", at_most = 0, for = "9s""#, "unknown event"),
+        (r#"query = "tm.evnt='Tx'""#, "unknown key `tm.evnt`"),
+        (r#"query = "tmevnt='Tx'", never = true"#, "names no event"),
+        (
+            r#"request = "subscribe", params.query = "event='Tx'", equals = 0, for = "9s""#,
+            "names no event",
+        ),
+    ] {
+        let found = validate_keys(keys).unwrap_err();
+        assert!(found.contains(error), "{keys}: {found}");
+    }
+    validate_keys(r#"query = "tx.height>5 AND tm.event = 'Tx'", at_most = 0, for = "9s""#).unwrap();
+    validate_keys(r#"query = "tm.event='Fork'""#).unwrap();
 }
 
 #[test]

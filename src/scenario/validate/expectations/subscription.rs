@@ -4,8 +4,10 @@ use serde_json::{Value, json};
 use trialnet_chain::RPC;
 use trialnet_model::record::load::MIN_BLOCKS;
 use trialnet_model::series::{Counter, Subscription};
+use trialnet_rpc::{COMET_EVENTS, comet_equalities};
 
 use super::prelude::*;
+use crate::diag::{did_you_mean, nearest};
 use crate::validate::chain::query::find_port;
 use crate::validate::network::services::common_layout;
 use crate::validate::template::check_template;
@@ -95,6 +97,31 @@ impl ExpectationTable for ExpectSubscription {
 /// The shortest `for` with `every_block`. It exceeds the time for which the engine waits for an event.
 const MIN_DURATION: Ms = Ms::secs(5);
 
+/// The key of a CometBFT query that selects the kind of event.
+const EVENT_KEY: &str = "tm.event";
+
+/// Rejects a CometBFT query whose event is misspelled. A node accepts it, and its silence would then meet a maximum, or
+/// be blamed on the node.
+fn check_event(step: &mut ExpectStep<'_, '_>, query: &At<&str>) -> Option<()> {
+    let forbids_events = step.has_any(&["equals", "at_most", "same", "never"]);
+    let condition = comet_equalities(query).find(|(key, _)| strsim::damerau_levenshtein(key, EVENT_KEY) <= 1);
+    let (message, help) = match condition {
+        Some((EVENT_KEY, event)) if COMET_EVENTS.contains(&event) => return Some(()),
+        // A fork may have further events. To demand one is safe.
+        Some((EVENT_KEY, event)) if forbids_events || nearest(event, &COMET_EVENTS).is_some() => {
+            (format!("unknown event '{event}'"), did_you_mean(event, COMET_EVENTS))
+        }
+        None if forbids_events => (
+            "the query names no event, so a misspelled one would pass this test".to_owned(),
+            format!("begin it with a condition such as \"{EVENT_KEY}='Tx'\""),
+        ),
+        Some((EVENT_KEY, _)) | None => return Some(()),
+        Some((key, _)) => (format!("unknown key `{key}`"), format!("write `{EVENT_KEY}`")),
+    };
+    step.out
+        .reject(code::QUERY, &query.at, message, "may match nothing", help)
+}
+
 impl ExpectSubscription {
     fn validate_call(&self, step: &mut ExpectStep<'_, '_>) -> Option<Subscription> {
         let (method, params, path) = match (&self.query, &self.request, &self.params) {
@@ -112,11 +139,13 @@ impl ExpectSubscription {
                     .reject(code::QUERY, &step.span, message, "names no events", help);
             }
         };
-        check_template(
-            &params.at,
-            step.ctx.step_variables(None)?.render_json(&params),
-            step.out,
-        )?;
+        let rendered = step.ctx.step_variables(None)?.render_json(&params);
+        let rendered = check_template(&params.at, rendered, step.out)?;
+        if method == "subscribe"
+            && let Some(query) = rendered[0].as_str().or(rendered["query"].as_str())
+        {
+            check_event(step, &params.with(query))?;
+        }
         if let Some(path) = self
             .path
             .as_ref()

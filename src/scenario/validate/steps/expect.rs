@@ -9,7 +9,7 @@ pub(crate) mod window;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{Action, Window};
 
-use self::vacuous::{detect_impossible, detect_vacuous};
+use self::vacuous::{detect_decided_at_once, detect_impossible, detect_vacuous};
 use super::context::StepContext;
 use super::keys::only_key;
 use super::references::{RefKind, resolve_or_latest};
@@ -119,6 +119,9 @@ fn validate_expect(
         let message = "a `never` expectation already runs in the background";
         let help = "remove `background`";
         out.report(code::NO_EFFECT, &ctx.key, message, "`background` has no effect", help);
+    }
+    if let Some((message, help)) = detect_decided_at_once(expect) {
+        return out.reject(code::BOUNDS, at, message, "wrong window", help);
     }
     if let Some((message, help)) = detect_impossible(ctx, timeline, expect) {
         return out.reject(code::BOUNDS, at, message, "same result in every run", help);

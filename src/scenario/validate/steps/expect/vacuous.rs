@@ -3,13 +3,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::series::{BuiltinSeries, SeriesCondition, Statistic};
+use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic};
 use trialnet_model::{Bounds, Condition, Expect, NodeName, Window};
 
 use crate::diag::list;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::steps::context::StepContext;
 use crate::validate::steps::timeline::Timeline;
+
+/// Returns a message and help if the first reading decides a step that is written as if it covered a period.
+pub(super) fn detect_decided_at_once(expect: &Expect) -> Option<(String, String)> {
+    let Window::Within(time) = expect.window else {
+        return None;
+    };
+    let (subject, bounds) = match &expect.condition {
+        Condition::Restarts(bounds) => ("the number of restarts", bounds),
+        Condition::Reorg(bounds) => ("the depth of the deepest reorg", bounds),
+        Condition::Height(bounds) if expect.nodes.is_none() => ("the quorum height", bounds),
+        _ => return None,
+    };
+    if bounds.at_least.unwrap_or(0) > 0 {
+        return None;
+    }
+    Some((
+        format!("`within` has no meaning for a maximum of {subject}, which only grows: the step would end at once"),
+        format!("write `for = \"{time}\"` to test the whole period"),
+    ))
+}
 
 /// Returns a message and help if the expectation can never pass.
 pub(super) fn detect_impossible(
@@ -75,6 +95,10 @@ pub(super) fn detect_vacuous(net: &CheckedNetwork, expect: &Expect) -> Option<(S
                 (message, "lower `at_most`, or use `at_least`".to_owned())
             })
         }
+        Condition::Series(tested) if is_never_negative(tested) && demands_only_zero(tested) => Some((
+            "this can never fail: the value is never below 0".to_owned(),
+            "raise `at_least`".to_owned(),
+        )),
         // The network only becomes ready once it has its first block.
         Condition::Height(Bounds {
             at_least: Some(least),
@@ -85,6 +109,23 @@ pub(super) fn detect_vacuous(net: &CheckedNetwork, expect: &Expect) -> Option<(S
         )),
         _ => None,
     }
+}
+
+fn is_never_negative(tested: &SeriesCondition) -> bool {
+    let is_change = matches!(tested.statistic, Statistic::Increase | Statistic::Slope);
+    match tested.series {
+        Series::Builtin(series) => !is_change || series == BuiltinSeries::Height || series.is_participation(),
+        Series::Counter(_) => true,
+        Series::Metric(_) => false,
+    }
+}
+
+fn demands_only_zero(tested: &SeriesCondition) -> bool {
+    let test = &tested.test;
+    tested.lower_bound().is_some_and(|least| least <= 0.0)
+        && test.at_most.is_none()
+        && test.equals.is_none()
+        && !test.same
 }
 
 /// Returns whether a node may misbehave and report false values.
