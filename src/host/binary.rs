@@ -60,8 +60,8 @@ fn find_in_download(entry: &Path, download: &Download) -> Result<PathBuf, String
         .iter()
         .filter_map(|path| path.strip_prefix(root).ok())
         .collect();
-    let is_wanted = |name: &&Path| name.ends_with(wanted.trim_start_matches("./"));
-    let mut chosen: Vec<_> = names.iter().copied().filter(is_wanted).collect();
+    let mut chosen = names.clone();
+    chosen.retain(|name| name.ends_with(wanted.trim_start_matches("./")));
     if !is_archive || chosen.is_empty() && download.file.is_none() {
         chosen.clone_from(&names);
     }
@@ -72,9 +72,10 @@ fn find_in_download(entry: &Path, download: &Download) -> Result<PathBuf, String
         (None, _) => "several programs".to_owned(),
     };
     let names: Vec<_> = names.iter().map(|name| name.to_string_lossy()).collect();
-    let known = match names.is_empty() {
-        true => String::new(),
-        false => format!(" (it has {})", list(&names, MAX_LISTED)),
+    let known = if names.is_empty() {
+        String::new()
+    } else {
+        format!(" (it has {})", list(&names, MAX_LISTED))
     };
     Err(format!("{} contains {problem}{known}", download.file_name()))
 }

@@ -21,6 +21,7 @@ pub fn ignore_not_found(error: io::Error) -> io::Result<()> {
 /// # Errors
 /// The error of the OS.
 pub fn write_atomically(to: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let (directory, name) = (to.parent().zip(to.file_name())).ok_or(io::ErrorKind::InvalidInput)?;
+    let directory = to.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    let name = to.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     ConfinedDir::open(directory)?.write(name, content, mode)
 }

@@ -213,13 +213,18 @@ pub struct Member {
 /// Empty on a system without `/proc`.
 #[must_use]
 pub fn members(run: &str, groups: &[u32]) -> Vec<Member> {
-    let member = |pid| {
-        let (group, node) = (group_of(pid)?, node_of(pid, run));
-        // A zombie has no environment.
-        let is_alive = || read_stat(pid).is_some_and(|stat| stat.status.run != ExecutionState::Gone);
-        (node.is_some() || groups.contains(&group) && is_alive()).then_some(Member { pid, group, node })
-    };
-    list_pids().filter_map(member).collect()
+    let mut members = Vec::new();
+    for pid in list_pids() {
+        let Some(group) = group_of(pid) else { continue };
+        let node = node_of(pid, run);
+        // A zombie has no environment, so a process that names a node is alive.
+        if node.is_some()
+            || groups.contains(&group) && read_stat(pid).is_some_and(|stat| stat.status.run != ExecutionState::Gone)
+        {
+            members.push(Member { pid, group, node });
+        }
+    }
+    members
 }
 
 /// The process group ID of a process; `None` if the process does not exist.

@@ -104,18 +104,11 @@ impl RunEntry {
     /// # Errors
     /// If `owner` or the calling process is missing from the process table.
     pub fn new(run: &str, scenario: &str, owner: u32, run_dir: &Path) -> Result<Self, InfraError> {
-        let missing = |pid| {
-            InfraError::new(
-                InfraCode::SupervisorSetup,
-                format!("cannot find trialnet process {pid}"),
-            )
-        };
-        let identify = |pid| ProcessId::from_pid(pid).ok_or_else(|| missing(pid));
         Ok(Self {
             run: run.to_owned(),
             scenario: scenario.to_owned(),
-            owner: identify(owner)?,
-            supervisor: identify(std::process::id())?,
+            owner: identify_process(owner)?,
+            supervisor: identify_process(std::process::id())?,
             run_dir: run_dir.to_owned(),
             homes: run_dir.join("homes"),
             keeps_homes: false,
@@ -151,6 +144,15 @@ pub fn list_runs() -> Vec<RunEntry> {
     state_dir().map(|dir| list_runs_in(&dir)).unwrap_or_default()
 }
 
+fn identify_process(pid: u32) -> Result<ProcessId, InfraError> {
+    ProcessId::from_pid(pid).ok_or_else(|| {
+        InfraError::new(
+            InfraCode::SupervisorSetup,
+            format!("cannot find trialnet process {pid}"),
+        )
+    })
+}
+
 /// Lists the runs in `state_dir`; see [`list_runs`].
 #[must_use]
 pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
@@ -158,13 +160,18 @@ pub fn list_runs_in(state_dir: &Path) -> Vec<RunEntry> {
         .into_iter()
         .flatten()
         .flatten();
-    let read = |file: std::fs::DirEntry| {
-        let path = Some(file.path()).filter(|path| path.extension() == Some("json".as_ref()))?;
-        serde_json::from_slice(&std::fs::read(path).ok()?).ok()
-    };
-    let mut runs: Vec<RunEntry> = files.filter_map(read).collect();
     let namespace = pid_namespace();
-    runs.retain(|entry| entry.pid_namespace == namespace);
+    let mut runs = Vec::new();
+    for file in files {
+        let path = file.path();
+        if path.extension() == Some("json".as_ref())
+            && let Ok(content) = std::fs::read(path)
+            && let Ok(entry) = serde_json::from_slice::<RunEntry>(&content)
+            && entry.pid_namespace == namespace
+        {
+            runs.push(entry);
+        }
+    }
     runs.sort_by(|a, b| (a.started_at, &a.run).cmp(&(b.started_at, &b.run)));
     runs
 }
@@ -204,7 +211,8 @@ pub fn gc(dry_run: bool) -> GcReport {
 /// Cleans up the abandoned local runs that are registered in `state_dir`, like [`gc`].
 #[must_use]
 pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
-    let (mut done, mut failures) = (Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut failures = Vec::new();
     for entry in list_runs_in(state_dir) {
         if entry.liveness() != RunLiveness::LeftOver || entry.cluster.is_some() {
             continue;
@@ -257,15 +265,23 @@ pub fn gc_in(state_dir: &Path, dry_run: bool) -> GcReport {
 /// # Errors
 /// If the directory cannot be created or belongs to another user.
 pub fn state_dir() -> io::Result<PathBuf> {
-    let named = |variable: &str| std::env::var_os(variable).filter(|value| !value.is_empty());
-    let runtime_dir = named("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|dir| dir.is_dir());
-    let dir = match (named(STATE_DIR), runtime_dir) {
-        (Some(dir), _) => dir.into(),
-        (None, Some(runtime_dir)) => runtime_dir.join("trialnet"),
-        (None, None) => format!("/tmp/trialnet-{}", nix::unistd::getuid()).into(),
+    let dir = if let Some(dir) = read_path_variable(STATE_DIR) {
+        dir
+    } else if let Some(runtime_dir) = read_path_variable("XDG_RUNTIME_DIR")
+        && runtime_dir.is_dir()
+    {
+        runtime_dir.join("trialnet")
+    } else {
+        format!("/tmp/trialnet-{}", nix::unistd::getuid()).into()
     };
     prepare(&dir)?;
     Ok(dir)
+}
+
+/// Returns the path in an environment variable; `None` if it is unset or empty.
+fn read_path_variable(name: &str) -> Option<PathBuf> {
+    let value = std::env::var_os(name)?;
+    (!value.is_empty()).then(|| value.into())
 }
 
 /// Creates a registry directory that only this user can read.
@@ -392,7 +408,9 @@ pub fn clean_up(state_dir: Option<&Path>, run: &str, homes: Option<&Path>) -> Ve
     {
         left.push(format!("{} was not removed: {error}", homes.display()));
     }
-    if let Some(state_dir) = state_dir.filter(|_| left.is_empty()) {
+    if left.is_empty()
+        && let Some(state_dir) = state_dir
+    {
         remove_entry(state_dir, run);
     }
     left

@@ -44,9 +44,10 @@ impl Capacity {
     fn of(path: &Path) -> Option<Self> {
         let stat = statvfs(path).ok()?;
         // Root may use the reserved blocks.
-        let (blocks, inodes) = match nix::unistd::geteuid().is_root() {
-            true => (stat.blocks_free(), stat.files_free()),
-            false => (stat.blocks_available(), stat.files_available()),
+        let (blocks, inodes) = if nix::unistd::geteuid().is_root() {
+            (stat.blocks_free(), stat.files_free())
+        } else {
+            (stat.blocks_available(), stat.files_available())
         };
         let block = u128::from(stat.fragment_size());
         Some(Self {
@@ -61,12 +62,14 @@ impl Capacity {
     /// figures; `None` if the file system is not full.
     fn shortage(self) -> Option<(&'static str, String)> {
         if self.free_bytes < MIN_FREE_BYTES.min(self.bytes / 100) {
-            let (free, total) = (self.free_bytes >> 10, self.bytes >> 10);
-            let details = format!("{free} of {total} KiB are free");
+            let details = format!("{} of {} KiB are free", self.free_bytes >> 10, self.bytes >> 10);
             return Some(("is full (no disk space left)", details));
         }
-        let details = format!("all {} inodes are in use", self.inodes);
-        (self.inodes > 0 && self.free_inodes == 0).then_some(("is full (no inodes left)", details))
+        if self.inodes > 0 && self.free_inodes == 0 {
+            let details = format!("all {} inodes are in use", self.inodes);
+            return Some(("is full (no inodes left)", details));
+        }
+        None
     }
 }
 
@@ -85,7 +88,8 @@ pub fn check_write_error(directory: &Path, error: &io::Error) -> Option<InfraErr
 
 fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
     let mount = mount_point(directory);
-    let (mount, directory) = (mount.display(), directory.display());
+    let mount = mount.display();
+    let directory = directory.display();
     let message = format!("the file system {mount} {state}; {details}; it holds trialnet's directory {directory}");
     InfraError::new(InfraCode::DiskFull, message).with_help("free up disk space, or choose another --dir")
 }
@@ -93,24 +97,25 @@ fn disk_full(directory: &Path, state: &str, details: &str) -> InfraError {
 /// Returns the mount point of the file system that contains `path`.
 fn mount_point(path: &Path) -> PathBuf {
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
-    let own = device(&path);
-    let same = path.ancestors().take_while(|ancestor| device(ancestor) == own);
+    let own = device_of(&path);
+    let same = path.ancestors().take_while(|ancestor| device_of(ancestor) == own);
     same.last().unwrap_or(&path).to_owned()
+}
+
+fn device_of(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|metadata| metadata.dev())
 }
 
 /// Returns an error if the file system of one of `directories` is full, or if the calling process or the local
 /// `supervisor` (a PID) cannot open more files. A node that reaches its own limit has failed by itself.
 pub async fn check(directories: Vec<PathBuf>, supervisor: Option<u32>) -> Option<InfraError> {
-    let measure = move || {
-        let disk = directories.iter().find_map(|directory| check_disk(directory));
-        disk.or_else(|| {
-            std::iter::once(std::process::id())
-                .chain(supervisor)
-                .find_map(check_descriptors)
-        })
-    };
-    tasks::spawn_blocking(measure).await.ok().flatten()
+    let checked = tasks::spawn_blocking(move || {
+        if let Some(error) = directories.iter().find_map(|directory| check_disk(directory)) {
+            return Some(error);
+        }
+        check_descriptors(std::process::id()).or_else(|| check_descriptors(supervisor?))
+    });
+    checked.await.ok().flatten()
 }
 
 /// Returns an error if trialnet's process `pid` has reached its limit of open files, or the host has.
@@ -145,8 +150,8 @@ fn reached_descriptor_limit(pid: u32) -> io::Result<Option<usize>> {
     };
     // A new descriptor gets the lowest free number, so the full listing is needed only near the limit. The margin
     // allows for descriptors that have just been closed.
-    let near = |fd: usize| Path::new(&format!("/proc/{pid}/fd/{fd}")).is_symlink();
-    if !(limit.saturating_sub(2)..limit).any(near) {
+    let mut highest = limit.saturating_sub(2)..limit;
+    if !highest.any(|fd| Path::new(&format!("/proc/{pid}/fd/{fd}")).is_symlink()) {
         return Ok(None);
     }
     Ok((std::fs::read_dir(format!("/proc/{pid}/fd"))?.count() >= limit).then_some(limit))
@@ -191,11 +196,14 @@ impl OomKills {
 /// Returns how many processes the OOM killer has killed in this container, from cgroup v2 or v1; 0 if unknown.
 #[must_use]
 pub fn container_oom_kills() -> usize {
-    let read = |file| std::fs::read_to_string(format!("/sys/fs/cgroup/{file}")).ok();
-    let mut texts = ["memory.events", "memory/memory.oom_control"]
-        .into_iter()
-        .filter_map(read);
-    texts.find_map(|text| parse_oom_kills(&text)).unwrap_or_default()
+    for file in ["memory.events", "memory/memory.oom_control"] {
+        if let Ok(text) = std::fs::read_to_string(format!("/sys/fs/cgroup/{file}"))
+            && let Some(kills) = parse_oom_kills(&text)
+        {
+            return kills;
+        }
+    }
+    0
 }
 
 fn parse_oom_kills(text: &str) -> Option<usize> {
@@ -205,8 +213,10 @@ fn parse_oom_kills(text: &str) -> Option<usize> {
 /// Builds the error for an OOM kill of a process of `node`, or of trialnet itself if `node` is `None`.
 #[must_use]
 pub fn oom_killed(node: Option<&str>) -> InfraError {
-    let message = |owner: &str| format!("the host is out of memory and its OOM killer killed a process of {owner}");
-    exhausted(InfraCode::OutOfMemory, node, message).with_help("run fewer nodes, or raise the memory limit")
+    let error = exhausted(InfraCode::OutOfMemory, node, |owner| {
+        format!("the host is out of memory and its OOM killer killed a process of {owner}")
+    });
+    error.with_help("run fewer nodes, or raise the memory limit")
 }
 
 #[cfg(test)]

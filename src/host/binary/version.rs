@@ -42,7 +42,7 @@ fn ask_for_version(path: &Path) -> Result<String, String> {
     let mut reason = String::new();
     for argument in ARGUMENTS {
         let (succeeded, output) = run(path, argument).map_err(|error| format!("`{argument}` failed: {error}"))?;
-        if let Some(version) = parse_version(&output).filter(|_| succeeded) {
+        if succeeded && let Some(version) = parse_version(&output) {
             // Some releases report the number of an earlier one, but `go install` has recorded theirs.
             let content = std::fs::read(path).unwrap_or_default();
             return Ok(find_module_release(&content).unwrap_or(version).to_owned());
