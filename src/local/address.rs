@@ -36,8 +36,12 @@ const WILDCARD_PORTS_PER_SLOT: usize = 180;
 
 /// Returns the socket address of a node's port.
 pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
-    let address = (addresses.nodes.get(node)).and_then(|own| Some(SocketAddr::new(own.ip, *own.ports.get(port)?)));
-    address.ok_or_else(|| InfraError::new(InfraCode::Io, format!("{node} has no port named {port}")).on_node(node))
+    if let Some(own) = addresses.nodes.get(node)
+        && let Some(&number) = own.ports.get(port)
+    {
+        return Ok(SocketAddr::new(own.ip, number));
+    }
+    Err(InfraError::new(InfraCode::Io, format!("{node} has no port named {port}")).on_node(node))
 }
 
 /// Returns 127.N.`third`.`fourth`, where N is the second octet of `ip`; `None` if N is 0 or `ip` is IPv6.
@@ -79,17 +83,16 @@ pub(super) fn throughput_probe(link: SocketAddr) -> Option<ThroughputProbe> {
 pub(super) async fn choose(local: &Local, requests: &[NodeRequest], links: &[LinkId]) -> Result<Addresses, InfraError> {
     validate(requests, links)?;
     let options = &local.shared.options;
-    let preferred = options
-        .address_seed
-        .filter(|_| cfg!(target_os = "linux"))
-        .map(choose_lasting_slot);
-    let in_preferred = match preferred {
-        Some(slot) => claim_slot(local, slot, requests, links).await?,
-        None => None,
-    };
-    if let (Some(slot), None) = (preferred, &in_preferred) {
-        let text = format!("the nodes get other addresses than usual, because 127.{slot}.0.0/16 is in use");
-        local.shared.record(Record::Warning(text));
+    let mut in_preferred = None;
+    if cfg!(target_os = "linux")
+        && let Some(seed) = options.address_seed
+    {
+        let slot = choose_lasting_slot(seed);
+        in_preferred = claim_slot(local, slot, requests, links).await?;
+        if in_preferred.is_none() {
+            let text = format!("the nodes get other addresses than usual, because 127.{slot}.0.0/16 is in use");
+            local.shared.record(Record::Warning(text));
+        }
     }
     let mut addresses = match in_preferred {
         Some(addresses) => addresses,
@@ -117,7 +120,9 @@ async fn claim_slot(
 ) -> Result<Option<Addresses>, InfraError> {
     let except = (1..=126).filter(|other| *other != slot).collect();
     let claimed: Option<u8> = local.request(LocalRequest::Claim { except }, REQUEST_TIMEOUT).await?;
-    let (homes, requests, links) = (local.shared.options.homes(), requests.to_vec(), links.to_vec());
+    let homes = local.shared.options.homes();
+    let requests = requests.to_vec();
+    let links = links.to_vec();
     blocking(move || in_slot(claimed?, &homes, &requests, &links, true).ok()).await
 }
 
@@ -135,7 +140,9 @@ async fn claim_any_slot(local: &Local, requests: &[NodeRequest], links: &[LinkId
             return Err(InfraError::new(InfraCode::NoAddresses, message));
         }
         let may_shift = except.len() + 1 >= SLOTS_TRIED;
-        let (homes, requests, links) = (local.shared.options.homes(), requests.to_vec(), links.to_vec());
+        let homes = local.shared.options.homes();
+        let requests = requests.to_vec();
+        let links = links.to_vec();
         let chosen = blocking(move || match slot {
             Some(slot) => in_slot(slot, &homes, &requests, &links, may_shift),
             None => on_free_ports(&homes, &requests, &links),
@@ -155,12 +162,15 @@ fn validate(requests: &[NodeRequest], links: &[LinkId]) -> Result<(), InfraError
         );
         return Err(InfraError::new(InfraCode::TooManyNodes, message));
     }
-    let find = |node: &String| requests.iter().find(|request| request.node == *node);
-    let is_known = |link: &LinkId| {
-        let has_port = |to: &NodeRequest| to.ports.iter().any(|port| port.name == link.port);
-        find(&link.from).is_some() && find(&link.to).is_some_and(has_port)
-    };
-    (links.iter().find(|link| !is_known(link))).map_or(Ok(()), |link| Err(unknown_link(link)))
+    for link in links {
+        let has_dialer = requests.iter().any(|request| request.node == link.from);
+        let target = requests.iter().find(|request| request.node == link.to);
+        let has_port = target.is_some_and(|target| target.ports.iter().any(|port| port.name == link.port));
+        if !has_dialer || !has_port {
+            return Err(unknown_link(link));
+        }
+    }
+    Ok(())
 }
 
 /// Assigns the addresses of nodes and link proxies in the loopback range 127.`slot`.0.0/16. If one of the chain's
@@ -187,15 +197,17 @@ fn in_slot(
     for node in addresses.nodes.values_mut() {
         let IpAddr::V4(ip) = node.ip else { continue };
         let ip = [127, slot, ip.octets()[3], ip.octets()[3]];
-        (node.advertised).extend(node.ports.iter().map(|(name, port)| (name.clone(), (ip, *port).into())));
+        for (name, &port) in &node.ports {
+            node.advertised.insert(name.clone(), (ip, port).into());
+        }
     }
-    let is_free = |port: &u16| {
-        !numbers.values().any(|used| used == port) && check_free((Ipv4Addr::UNSPECIFIED, *port).into()).is_ok()
-    };
     // Consecutive slots are in use most often, and a large network needs more than the share of one.
     let first = usize::from(slot) * 11 % 126 * WILDCARD_PORTS_PER_SLOT;
     let candidates = WILDCARD_PORTS.cycle().skip(first).take(WILDCARD_PORTS.len());
-    assign_wildcard_ports(&mut addresses, requests, candidates.filter(is_free))?;
+    let free = candidates
+        .filter(|port| !numbers.values().any(|used| used == port))
+        .filter(|&port| check_free((Ipv4Addr::UNSPECIFIED, port).into()).is_ok());
+    assign_wildcard_ports(&mut addresses, requests, free)?;
     Ok(addresses)
 }
 
@@ -219,14 +231,14 @@ fn assign_wildcard_ports(
 
 /// Lays out validated nodes and links in the loopback range 127.`slot`.0.0/16, without checking that ports are free.
 fn with_default_ports(slot: u8, homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> Addresses {
-    let ip = |third, fourth| IpAddr::from([127, slot, third, fourth]);
     let octets: BTreeMap<_, u8> = requests.iter().map(|request| &request.node).zip(1..=u8::MAX).collect();
     let mut addresses = Addresses::default();
     for request in requests {
         let ports = request.ports.iter().map(|port| (port.name.to_string(), port.number));
+        let ip = IpAddr::from([127, slot, 0, octets[&request.node]]);
         let node = NodeAddresses {
-            ip: ip(0, octets[&request.node]),
-            host: ip(0, octets[&request.node]).to_string(),
+            ip,
+            host: ip.to_string(),
             ports: ports.collect(),
             advertised: BTreeMap::new(),
             volumes: volumes(homes, request),
@@ -235,7 +247,7 @@ fn with_default_ports(slot: u8, homes: &Path, requests: &[NodeRequest], links: &
     }
     for link in links {
         let port = addresses.nodes[&link.to].ports[&link.port];
-        let proxy = SocketAddr::new(ip(octets[&link.from], octets[&link.to]), port);
+        let proxy = SocketAddr::from(([127, slot, octets[&link.from], octets[&link.to]], port));
         addresses.links.insert(link.clone(), proxy);
     }
     addresses
@@ -260,11 +272,11 @@ fn choose_numbers(listeners: &BTreeMap<u16, Vec<IpAddr>>, may_shift: bool) -> io
         let mut candidate = own;
         loop {
             let is_taken = listeners.contains_key(&candidate) || numbers.values().any(|&used| used == candidate);
-            let free = match candidate != own && is_taken {
-                true => Err(io::Error::from(io::ErrorKind::AddrInUse)),
-                false => ips
-                    .iter()
-                    .try_for_each(|&ip| check_free(SocketAddr::new(ip, candidate))),
+            let free = if candidate != own && is_taken {
+                Err(io::Error::from(io::ErrorKind::AddrInUse))
+            } else {
+                ips.iter()
+                    .try_for_each(|&ip| check_free(SocketAddr::new(ip, candidate)))
             };
             match free {
                 Ok(()) => break,
@@ -287,8 +299,13 @@ fn check_free(address: SocketAddr) -> io::Result<()> {
 fn on_free_ports(homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> io::Result<Addresses> {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
     let mut addresses = with_default_ports(0, homes, requests, links);
-    (addresses.nodes.values_mut()).for_each(|node| (node.ip, node.host) = (ip, ip.to_string()));
-    addresses.links.values_mut().for_each(|proxy| proxy.set_ip(ip));
+    for node in addresses.nodes.values_mut() {
+        node.ip = ip;
+        node.host = ip.to_string();
+    }
+    for proxy in addresses.links.values_mut() {
+        proxy.set_ip(ip);
+    }
     // Keep all listeners open until the end, so that no port is assigned twice.
     let mut kept = Vec::new();
     replace_ports(&mut addresses, |_| {
@@ -301,12 +318,17 @@ fn on_free_ports(homes: &Path, requests: &[NodeRequest], links: &[LinkId]) -> io
 }
 
 fn volumes(homes: &Path, node: &NodeRequest) -> BTreeMap<String, PathBuf> {
-    let path = |volume: &String| match volume == SOCKETS {
-        // Relative to the working directory, since the run directory's path may be too long for a socket.
-        true => Path::new("..").join(volume),
-        false => homes.join(&node.node).join(volume),
-    };
-    node.volumes.iter().map(|name| (name.clone(), path(name))).collect()
+    let mut paths = BTreeMap::new();
+    for volume in &node.volumes {
+        let path = if volume == SOCKETS {
+            // Relative to the working directory, since the run directory's path may be too long for a socket.
+            Path::new("..").join(volume)
+        } else {
+            homes.join(&node.node).join(volume)
+        };
+        paths.insert(volume.clone(), path);
+    }
+    paths
 }
 
 #[cfg(test)]

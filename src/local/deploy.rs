@@ -12,7 +12,7 @@ use trialnet_agent::wire::Helper;
 use trialnet_backend::{BoxFuture, Deployer, NodeOps, Teardown};
 use trialnet_host::resources;
 use trialnet_model::Plan;
-use trialnet_model::definition::spec::{Addresses, Component, Job, JobOutput, NodeRequest, NodeSpec, Port, SCRATCH};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::plan::secrets;
@@ -60,7 +60,8 @@ impl Local {
     /// Writes the files of a node's components that are down. Those of a running component include its socket.
     pub(super) async fn write_files(&self, mut spec: NodeSpec) -> Result<(), InfraError> {
         if let Some(tracked) = lock(&self.shared.nodes).get(&spec.name) {
-            (spec.components).retain(|component| tracked.live_processes().all(|(name, _)| *name != component.name));
+            spec.components
+                .retain(|component| tracked.live_processes().all(|(name, _)| *name != component.name));
         }
         let scratch = self.shared.options.homes().join(SCRATCH);
         self.write_home(&spec.name.clone(), move |dir| home::write(dir, &scratch, &spec))
@@ -73,10 +74,15 @@ impl Local {
         node: &str,
         write: impl FnOnce(&Path) -> Result<(), InfraError> + Send + 'static,
     ) -> Result<(), InfraError> {
-        let (shared, home) = (Arc::clone(&self.shared), self.shared.options.home(node));
-        let written = blocking(move || match *lock(&shared.homes_open) {
-            true => write(&home),
-            false => Err(InfraError::new(InfraCode::TornDown, "the run was already torn down")),
+        let shared = Arc::clone(&self.shared);
+        let home = self.shared.options.home(node);
+        let written = blocking(move || {
+            // The lock is held during the write, so that a teardown waits for it.
+            let is_open = lock(&shared.homes_open);
+            if !*is_open {
+                return Err(InfraError::new(InfraCode::TornDown, "the run was already torn down"));
+            }
+            write(&home)
         });
         written.await?.map_err(|error| error.on_node(node))
     }
@@ -84,22 +90,57 @@ impl Local {
     fn define(&self, spec: &NodeSpec) -> Result<NodeDef, InfraError> {
         let options = &self.shared.options;
         let home = options.home(&spec.name);
-        let define = |component: &Component| {
-            Ok(ComponentDef {
+        let mut components = Vec::new();
+        for component in &spec.components {
+            components.push(ComponentDef {
                 name: component.name.clone(),
                 version: component.version.clone(),
                 binary: home::resolve_binary(&component.program, &options.exe)?,
                 args: component.args.clone(),
                 env: home::environment(&options.run_id, Some(&spec.name), &home, &component.env),
-            })
-        };
+            });
+        }
         Ok(NodeDef {
             name: spec.name.clone(),
-            components: spec.components.iter().map(define).collect::<Result<_, InfraError>>()?,
+            components,
             volumes: spec.volumes.iter().map(|volume| home.join(volume)).collect(),
             home: home::working_directory(&home, &spec.volumes),
         })
     }
+}
+
+/// Returns the definition of each link's proxy, and of a link from each node to its own advertised peer ports.
+fn define_links(addresses: &Addresses, requests: &[NodeRequest], links: &[LinkId]) -> Result<Vec<LinkDef>, InfraError> {
+    let mut defs = Vec::new();
+    for link in links {
+        let listen = addresses.links[link];
+        let dialer = addresses.nodes.get(&link.from);
+        defs.push(LinkDef {
+            link: link.clone(),
+            listen,
+            target: address::port_address(addresses, &link.to, &link.port)?,
+            advertised: addresses.nodes[&link.to].advertised.get(&link.port).copied(),
+            source: dialer.and_then(|dialer| address::link_source(dialer.ip)),
+            throughput_probe: address::throughput_probe(listen),
+        });
+    }
+    for NodeRequest { node, ports, .. } in requests {
+        let own = &addresses.nodes[node];
+        for port in ports.iter().filter(|port| port.is_peer) {
+            let Some(&address) = own.advertised.get(&*port.name) else {
+                continue;
+            };
+            defs.push(LinkDef {
+                link: LinkId::to_self(node, &port.name),
+                listen: address,
+                target: address::port_address(addresses, node, &port.name)?,
+                advertised: Some(address),
+                source: address::link_source(own.ip),
+                throughput_probe: None,
+            });
+        }
+    }
+    Ok(defs)
 }
 
 impl Deployer for Local {
@@ -124,32 +165,7 @@ impl Deployer for Local {
         Box::pin(async move {
             exposure::check(&self.shared.options.unconfined_components)?;
             let mut addresses = address::choose(self, requests, links).await?;
-            let define = |link: &LinkId| {
-                let listen = addresses.links[link];
-                Ok(LinkDef {
-                    link: link.clone(),
-                    listen,
-                    target: address::port_address(&addresses, &link.to, &link.port)?,
-                    advertised: addresses.nodes[&link.to].advertised.get(&link.port).copied(),
-                    source: (addresses.nodes.get(&link.from)).and_then(|from| address::link_source(from.ip)),
-                    throughput_probe: address::throughput_probe(listen),
-                })
-            };
-            let mut defs = links.iter().map(define).collect::<Result<Vec<_>, InfraError>>()?;
-            for NodeRequest { node, ports, .. } in requests {
-                let own = &addresses.nodes[node];
-                let advertised = |port: &Port| own.advertised.get_key_value(&*port.name).filter(|_| port.is_peer);
-                for (port, address) in ports.iter().filter_map(advertised) {
-                    defs.push(LinkDef {
-                        link: LinkId::to_self(node, port),
-                        listen: *address,
-                        target: address::port_address(&addresses, node, port)?,
-                        advertised: Some(*address),
-                        source: address::link_source(own.ip),
-                        throughput_probe: None,
-                    });
-                }
-            }
+            let defs = define_links(&addresses, requests, links)?;
             self.open_port_proxies(requests, &mut addresses).await?;
             let baseline = blocking(traffic::Baseline::read).await?;
             self.command(LocalRequest::OpenLinks(defs)).await?;
@@ -165,7 +181,8 @@ impl Deployer for Local {
             let options = &self.shared.options;
             // Node names do not start with a dot.
             let scratch = format!(".job-{}", job.name.replace('/', "."));
-            let (name, volumes) = (job.node.as_ref().unwrap_or(&scratch), job.volumes.clone());
+            let name = job.node.as_ref().unwrap_or(&scratch);
+            let volumes = job.volumes.clone();
             self.write_home(name, move |dir| home::create_volumes(dir, &volumes))
                 .await?;
             let home = options.home(name);

@@ -57,14 +57,14 @@ impl Local {
     fn spawn_disk_server(&self, node: &NodeDef) -> std::io::Result<DiskServer> {
         // An absolute symbolic link would lead out of `/proc/PID/root`.
         let home = node.home.canonicalize()?;
-        let (records, name) = (self.shared.records.clone(), node.name.clone());
-        let on_exit = move |error: InfraError| {
-            let lost = InfraError::new(InfraCode::DiskLost, error.to_string());
-            drop(records.send(lost.on_node(name).into()));
-        };
+        let records = self.shared.records.clone();
+        let name = node.name.clone();
         let mut command = Command::new(&self.shared.options.exe);
         command.arg(SUBCOMMAND).arg(&home);
-        let helper = Helper::spawn::<()>("disk server", &mut command, drop, on_exit)?;
+        let helper = Helper::spawn::<()>("disk server", &mut command, drop, move |error| {
+            let lost = InfraError::new(InfraCode::DiskLost, error.to_string());
+            drop(records.send(lost.on_node(name).into()));
+        })?;
         Ok(DiskServer {
             mount: format!("/proc/{}/root{}", helper.pid(), home.display()).into(),
             helper,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use trialnet_agent::data::{files, large_files};
 use trialnet_host::binary::{find_program, is_executable};
 use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
-use trialnet_model::definition::spec::{Content, NodeSpec, Program};
+use trialnet_model::definition::spec::{Content, File, NodeSpec, Program};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::files::confined::ConfinedDir;
 
@@ -33,7 +33,6 @@ pub(super) fn check_binaries(specs: &[NodeSpec], exe: &Path) -> Result<(), Infra
 /// Returns the path of a program's binary on this host. `exe` is trialnet's own executable.
 pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, InfraError> {
     let exe_name = exe.to_string_lossy();
-    let not_found = |message| InfraError::new(InfraCode::BinaryNotFound, message);
     let (name, download, hint) = match program {
         Program::Trialnet if is_executable(exe) => return Ok(exe.to_path_buf()),
         Program::Trialnet => (Some(&*exe_name), None, "it is trialnet's own executable"),
@@ -42,8 +41,11 @@ pub(super) fn resolve_binary(program: &Program, exe: &Path) -> Result<PathBuf, I
             binary, download, hint, ..
         } => (binary.as_deref(), download.as_deref(), hint.as_str()),
     };
-    let name = name.ok_or_else(|| not_found(format!("no local binary is configured for a node: {hint}")))?;
-    find_program(name, download).map_err(|problem| not_found(format!("{problem}: {hint}")))
+    let found = match name {
+        Some(name) => find_program(name, download),
+        None => Err("no local binary is configured for a node".to_owned()),
+    };
+    found.map_err(|problem| InfraError::new(InfraCode::BinaryNotFound, format!("{problem}: {hint}")))
 }
 
 /// Builds the complete environment of a node or job.
@@ -72,18 +74,21 @@ pub(super) fn environment(
 pub(super) fn write(home: &Path, scratch: &Path, spec: &NodeSpec) -> Result<(), InfraError> {
     create_volumes(home, &spec.volumes)?;
     for file in spec.components.iter().flat_map(|component| &component.files) {
-        let write = |volume: ConfinedDir| match &file.content {
-            Content::Bytes(bytes) => files::write(&volume, &file.path, file.write, file.secret, || Ok(bytes)),
-            Content::Path { .. } => {
-                let stored = large_files::import(scratch, &file.content)?;
-                large_files::install(&stored, &volume, &file.path, file.write)
-            }
-        };
         let path = home.join(&file.volume).join(&file.path);
-        let written = create_volume(home, &file.volume).and_then(write);
-        written.context(InfraCode::Home, format!("cannot write {}", path.display()))?;
+        write_file(home, scratch, file).context(InfraCode::Home, format!("cannot write {}", path.display()))?;
     }
     Ok(())
+}
+
+fn write_file(home: &Path, scratch: &Path, file: &File) -> std::io::Result<()> {
+    let volume = create_volume(home, &file.volume)?;
+    match &file.content {
+        Content::Bytes(bytes) => files::write(&volume, &file.path, file.write, file.secret, || Ok(bytes)),
+        Content::Path { .. } => {
+            let stored = large_files::import(scratch, &file.content)?;
+            large_files::install(&stored, &volume, &file.path, file.write)
+        }
+    }
 }
 
 /// Creates a node's home and its volume directories, if they are missing.

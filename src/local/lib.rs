@@ -138,7 +138,10 @@ impl LocalOptions {
 
     /// Returns the home directory of a node, a service or a job.
     fn home(&self, name: &str) -> PathBuf {
-        (self.lasting_homes.get(name).cloned()).unwrap_or_else(|| self.homes().join(name))
+        match self.lasting_homes.get(name) {
+            Some(home) => home.clone(),
+            None => self.homes().join(name),
+        }
     }
 
     fn logs(&self) -> PathBuf {
@@ -221,8 +224,12 @@ impl Local {
 
     /// Sends a request to the local supervisor, which is started on first use.
     async fn request<T: DeserializeOwned>(&self, request: LocalRequest, timeout: Duration) -> Result<T, InfraError> {
-        let supervisor = (self.shared.supervisor).get_or_try_init(|| Box::pin(self.start_supervisor()));
-        supervisor.await?.request(request, timeout).await
+        let supervisor = self
+            .shared
+            .supervisor
+            .get_or_try_init(|| Box::pin(self.start_supervisor()))
+            .await?;
+        supervisor.request(request, timeout).await
     }
 
     /// Sends the local supervisor a quick request that returns no data.
@@ -245,12 +252,15 @@ impl Local {
         let dir = state_dir.clone();
         blocking(move || registry::gc_in(&dir, false)).await?;
         let shared = Arc::downgrade(&self.shared);
-        let on_exit = move |error| shared.upgrade().map_or((), |shared| shared.on_supervisor_exit(error));
         let mut command = Command::new(&options.exe);
         command.arg(SUBCOMMAND).stderr(log);
         let failure = format!("cannot run {} as the local supervisor", options.exe.display());
-        let supervisor =
-            Helper::spawn(SUPERVISOR, &mut command, self.event_handler(), on_exit).context(CODE, failure)?;
+        let supervisor = Helper::spawn(SUPERVISOR, &mut command, self.event_handler(), move |error| {
+            if let Some(shared) = shared.upgrade() {
+                shared.on_supervisor_exit(error);
+            }
+        })
+        .context(CODE, failure)?;
         let setup = LocalRequest::Setup(Setup {
             run: options.run_id.clone(),
             scenario: options.scenario.clone(),
@@ -286,8 +296,10 @@ impl Local {
     }
 
     fn with_node<T>(&self, node: &str, read: impl FnOnce(&TrackedNode) -> T) -> Result<T, InfraError> {
-        let unknown = || InfraError::new(InfraCode::Io, "the network has no node with this name").on_node(node);
-        lock(&self.shared.nodes).get(node).map(read).ok_or_else(unknown)
+        match lock(&self.shared.nodes).get(node) {
+            Some(tracked) => Ok(read(tracked)),
+            None => Err(InfraError::new(InfraCode::Io, "the network has no node with this name").on_node(node)),
+        }
     }
 
     /// Adds or replaces the specs of the tracked nodes. A node that is already tracked keeps its recorded processes.
@@ -326,17 +338,17 @@ impl Shared {
 
     /// Measures the volumes of each node. Blocks while it reads their directories.
     fn measure_data(&self) -> BTreeMap<NodeName, u64> {
-        let volumes_of = |(name, tracked): (&NodeName, &TrackedNode)| {
-            let paths = tracked
-                .spec
-                .volumes
-                .iter()
-                .map(|volume| self.options.home(name).join(volume));
-            (name.clone(), paths.collect::<Vec<_>>())
-        };
-        let volumes: Vec<_> = lock(&self.nodes).iter().map(volumes_of).collect();
-        let measure = |(name, paths): (NodeName, Vec<_>)| Some((name, data::measure_size(&paths).ok()?));
-        volumes.into_iter().filter_map(measure).collect()
+        // Collect the paths first, so that the lock is not held while the directories are read.
+        let mut volumes = Vec::new();
+        for (name, tracked) in lock(&self.nodes).iter() {
+            let home = self.options.home(name);
+            let paths: Vec<_> = tracked.spec.volumes.iter().map(|volume| home.join(volume)).collect();
+            volumes.push((name.clone(), paths));
+        }
+        volumes
+            .into_iter()
+            .filter_map(|(name, paths)| Some((name, data::measure_size(&paths).ok()?)))
+            .collect()
     }
 
     /// Records each node that has been starved of CPU since the last call. Blocks while it reads the process table.
@@ -424,8 +436,8 @@ impl Shared {
 
 /// Validates a run ID, which is used in a file name and an environment variable.
 fn check_run_id(id: &str) -> Result<(), InfraError> {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    if id.is_empty() || id.starts_with('.') || !id.chars().all(is_allowed) {
+    let has_valid_characters = id.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if id.is_empty() || id.starts_with('.') || !has_valid_characters {
         let error = InfraError::new(InfraCode::SupervisorSetup, format!("invalid run ID {id:?}"));
         return Err(error.with_help("use letters, digits, -, _ and ."));
     }
@@ -434,5 +446,6 @@ fn check_run_id(id: &str) -> Result<(), InfraError> {
 
 /// Runs file I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, InfraError> {
-    (tasks::spawn_blocking(work).await).context(InfraCode::Internal, "a file I/O task failed")
+    let result = tasks::spawn_blocking(work).await;
+    result.context(InfraCode::Internal, "a file I/O task failed")
 }

@@ -15,10 +15,9 @@ use trialnet_backend::{
 };
 use trialnet_host::binary::running::hash_executables;
 use trialnet_model::NodeName;
-use trialnet_model::definition::spec::Component;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
-use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, PacketShape, ProbeBurst};
+use trialnet_model::fault::link::{LinkEvidence, LinkId, LinkProbeOptions, PacketEvidence, ProbeBurst};
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp};
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState, ProcessUsage};
@@ -58,7 +57,8 @@ impl Local {
 impl Nodes for Local {
     fn control<'a>(&'a self, node: &'a str, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
-            let (mut component, mut timeout) = (None, REQUEST_TIMEOUT);
+            let mut component = None;
+            let mut timeout = REQUEST_TIMEOUT;
             let request = match op {
                 ProcessOp::Start | ProcessOp::StartLeased => {
                     let spec = self.with_node(node, |tracked| tracked.spec.clone())?;
@@ -93,7 +93,7 @@ impl Nodes for Local {
     fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move {
             self.with_node(node, |tracked| {
-                let state = |component: &Component| {
+                let components = tracked.spec.components.iter().map(|component| {
                     let (generation, process) = tracked.processes.get(&component.name).copied().unzip();
                     ComponentState {
                         name: component.name.clone(),
@@ -102,9 +102,10 @@ impl Nodes for Local {
                         run: process.map_or(ExecutionState::Gone, |process| process.state()),
                         container: None,
                     }
-                };
-                let components = tracked.spec.components.iter().map(state).collect();
-                NodeState { components }
+                });
+                NodeState {
+                    components: components.collect(),
+                }
             })
         })
     }
@@ -164,7 +165,8 @@ impl Nodes for Local {
         directory: &'a Path,
     ) -> BoxFuture<'a, Result<ExecOutput, InfraError>> {
         Box::pin(async move {
-            let (options, task) = (&self.shared.options, Task::from_exec(exec, directory));
+            let options = &self.shared.options;
+            let task = Task::from_exec(exec, directory);
             Ok(runner::run_on_host(&options.exe, &options.run_id, task).await?.last)
         })
     }
@@ -201,12 +203,17 @@ impl Links for Local {
             if state.packets.iter().any(|shape| shape.loss > 0.0) {
                 return Err(unsupported("drop packets"));
             }
-            let rate_limit = |PacketShape { from, to, rate, .. }: &PacketShape| {
-                let (from, to) = (from.clone(), to.clone());
-                rate.map(|rate| LinkRateLimit { from, to, rate })
-            };
+            let mut rates = Vec::new();
+            for shape in &state.packets {
+                if let Some(rate) = shape.rate {
+                    rates.push(LinkRateLimit {
+                        from: shape.from.clone(),
+                        to: shape.to.clone(),
+                        rate,
+                    });
+                }
+            }
             let shapes = state.shapes.clone();
-            let rates = state.packets.iter().filter_map(rate_limit).collect();
             self.command(LocalRequest::SetLinks { shapes, rates }).await
         })
     }
@@ -267,10 +274,8 @@ impl Volumes for Local {
 
     fn copy<'a>(&'a self, node: &'a str, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
-            let (request, timeout) = (
-                SupervisorRequest::Copy(op.clone()),
-                SLOW_REQUEST_TIMEOUT + op.extra_time(),
-            );
+            let request = SupervisorRequest::Copy(op.clone());
+            let timeout = SLOW_REQUEST_TIMEOUT + op.extra_time();
             self.node_request(node, None, request, timeout).await
         })
     }
@@ -288,7 +293,8 @@ impl Volumes for Local {
             let Some(volume) = self.with_node(node, |tracked| tracked.spec.volumes.first().cloned())? else {
                 return Ok(Vec::new());
             };
-            let (root, pattern) = (self.shared.options.home(node).join(volume), pattern.to_owned());
+            let root = self.shared.options.home(node).join(volume);
+            let pattern = pattern.to_owned();
             let digests = blocking(move || corrupt::digests(&root, &pattern)).await?;
             digests.map_err(|error| error.on_node(node))
         })

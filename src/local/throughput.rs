@@ -29,34 +29,39 @@ pub(super) async fn measure_throughput(
     pairs: &[(NodeName, NodeName)],
     burst: ProbeBurst,
 ) -> Result<Vec<PacketEvidence>, InfraError> {
-    let measure_pair = async |(from, to): &(NodeName, NodeName)| {
-        let (link, dials) = link_address(addresses, from, to)
-            .map(|link| (link, true))
-            .or_else(|| link_address(addresses, to, from).map(|link| (link, false)))
-            .ok_or_else(|| InfraError::new(InfraCode::Io, format!("there is no link between {from} and {to}")))?;
-        let measured = async {
-            let no_connection = |_| timed_out("could not connect over the link");
-            let (client, accepted) = timeout(FIRST_BYTE_TIMEOUT, connect_pair(link))
-                .await
-                .map_err(no_connection)??;
-            let (sender, receiver) = if dials { (client, accepted) } else { (accepted, client) };
-            measure(sender, receiver, burst).await
-        };
-        let failure = format!("cannot measure the throughput from {from} to {to}");
-        let Measurement { bytes, took, since } = measured.await.context(InfraCode::Prober, failure)?;
-        let size = u64::from(burst.size + DATAGRAM_HEADERS);
-        Ok(PacketEvidence {
-            from: from.clone(),
-            to: to.clone(),
-            // Unsent bytes count as queued, not lost.
-            sent: burst.count,
-            received: u32::try_from(wire_size(bytes) / size).map_or(burst.count, |count| count.min(burst.count)),
-            took: took.into(),
-            counted: since.into(),
-            anomalies: [].into(),
-        })
+    try_join_all(pairs.iter().map(|(from, to)| measure_pair(addresses, from, to, burst))).await
+}
+
+async fn measure_pair(
+    addresses: &Addresses,
+    from: &NodeName,
+    to: &NodeName,
+    burst: ProbeBurst,
+) -> Result<PacketEvidence, InfraError> {
+    let (link, dials) = link_address(addresses, from, to)
+        .map(|link| (link, true))
+        .or_else(|| link_address(addresses, to, from).map(|link| (link, false)))
+        .ok_or_else(|| InfraError::new(InfraCode::Io, format!("there is no link between {from} and {to}")))?;
+    let measured = async {
+        let (client, accepted) = timeout(FIRST_BYTE_TIMEOUT, connect_pair(link))
+            .await
+            .map_err(|_| timed_out("could not connect over the link"))??;
+        let (sender, receiver) = if dials { (client, accepted) } else { (accepted, client) };
+        measure(sender, receiver, burst).await
     };
-    try_join_all(pairs.iter().map(measure_pair)).await
+    let failure = format!("cannot measure the throughput from {from} to {to}");
+    let Measurement { bytes, took, since } = measured.await.context(InfraCode::Prober, failure)?;
+    let size = u64::from(burst.size + DATAGRAM_HEADERS);
+    Ok(PacketEvidence {
+        from: from.clone(),
+        to: to.clone(),
+        // Unsent bytes count as queued, not lost.
+        sent: burst.count,
+        received: u32::try_from(wire_size(bytes) / size).map_or(burst.count, |count| count.min(burst.count)),
+        took: took.into(),
+        counted: since.into(),
+        anomalies: [].into(),
+    })
 }
 
 fn timed_out(failure: &str) -> io::Error {
@@ -102,7 +107,8 @@ async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBur
     let time = burst.spread.unwrap_or_default().duration();
     let began = Instant::now();
     let sending = async {
-        let (piece, mut left) = (vec![0; 64 << 10], all);
+        let piece = vec![0; 64 << 10];
+        let mut left = all;
         while left > 0 {
             let next = usize::try_from(left).map_or(piece.len(), |left| left.min(piece.len()));
             sender.write_all(&piece[..next]).await?;
@@ -112,8 +118,9 @@ async fn measure(mut sender: TcpStream, mut receiver: TcpStream, burst: ProbeBur
     };
     let receiving = async {
         let mut buffer = vec![0; 256 << 10];
-        // `first` is the size and arrival time of the first chunk.
-        let (mut bytes, mut first) = (0, None);
+        let mut bytes = 0;
+        // The size and arrival time of the first chunk.
+        let mut first = None;
         while bytes < all {
             let until = first.map_or(began + FIRST_BYTE_TIMEOUT, |(_, first)| first + time);
             match timeout_at(until, receiver.read(&mut buffer)).await {

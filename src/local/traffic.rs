@@ -41,11 +41,13 @@ pub(super) fn read(addresses: &Addresses, roots: &BTreeMap<u32, NodeName>, basel
     Some(classify(addresses, &sockets, &by_node))
 }
 
+/// Whether the connection from `client` to `server` is one of trialnet's probes.
+fn is_probe(client: SocketAddr, server: SocketAddr) -> bool {
+    [probe_source(server), throughput_probe(server).map(|probe| probe.from)].contains(&Some(client.ip()))
+}
+
 fn classify(addresses: &Addresses, sockets: &[Socket], by_node: &BTreeMap<NodeName, Vec<Socket>>) -> Traffic {
     let proxies: BTreeMap<SocketAddr, &LinkId> = addresses.links.iter().map(|(link, at)| (*at, link)).collect();
-    let is_probe = |client: SocketAddr, server: SocketAddr| {
-        [probe_source(server), throughput_probe(server).map(|probe| probe.from)].contains(&Some(client.ip()))
-    };
     let mut traffic = Traffic {
         proxied: BTreeSet::new(),
         bypasses: direct_routes(by_node),
@@ -86,7 +88,8 @@ fn classify(addresses: &Addresses, sockets: &[Socket], by_node: &BTreeMap<NodeNa
         if ports.filter(|number| **number == address.port()).count() > 1 {
             continue;
         }
-        let clients: BTreeSet<SocketAddr> = (sockets.iter())
+        let clients: BTreeSet<SocketAddr> = sockets
+            .iter()
             .filter(|socket| socket.inode == 0)
             .filter_map(|socket| socket.client_of(address))
             .filter(|client| !is_probe(*client, address) && !proxy_sources.contains(&client.ip()))
