@@ -14,6 +14,9 @@ pub mod snapshots;
 pub fn measure_size(volumes: &[std::path::PathBuf]) -> std::io::Result<u64> {
     use trialnet_model::files::confined::ConfinedDir;
 
-    let size = |volume: &std::path::PathBuf| ConfinedDir::open(volume)?.disk_usage(&snapshots::NOT_DATA);
-    volumes.iter().map(size).sum()
+    let mut size = 0;
+    for volume in volumes {
+        size += ConfinedDir::open(volume)?.disk_usage(&snapshots::NOT_DATA)?;
+    }
+    Ok(size)
 }

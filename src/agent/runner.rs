@@ -148,7 +148,8 @@ pub fn run(args: &RunnerArgs) -> ExitCode {
 
 /// Answers one request on standard input.
 async fn serve() -> io::Result<()> {
-    let (mut parent, mut signals) = (Connection::stdio()?, Signals::install()?);
+    let mut parent = Connection::stdio()?;
+    let mut signals = Signals::install()?;
     if let Some((task, responder)) = parent.next_request::<Task>().await {
         tokio::select! {
             result = run_task(&task) => responder.respond(result),
@@ -188,11 +189,15 @@ impl Drop for Group {
 
 async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result<ExecOutput, InfraError> {
     let name = words.first().map_or("", String::as_str);
-    let mut command = Command::new(match name {
-        _ if task.aliases.iter().any(|alias| alias == name) => task.binary.clone(),
-        _ if name.contains('/') => task.directory.join(name),
-        _ => name.into(),
-    });
+    let is_alias = task.aliases.iter().any(|alias| alias == name);
+    let program = if is_alias {
+        task.binary.clone()
+    } else if name.contains('/') {
+        task.directory.join(name)
+    } else {
+        name.into()
+    };
+    let mut command = Command::new(program);
     launch::inherit_hidden(command.as_std_mut());
     launch::unset_inherited(command.as_std_mut(), &task.unset_env);
     command.args(words.iter().skip(1)).process_group(0);
@@ -204,19 +209,19 @@ async fn run_command(task: &Task, words: &[String], deadline: Instant) -> Result
     )?;
     command.current_dir(&task.directory).stdin(Stdio::null());
     let spawned = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let failure = match task.aliases.is_empty() || task.aliases.iter().any(|alias| alias == name) {
-        true => format!("cannot start `{name}` in {}", task.directory.display()),
-        false => format!(
-            "cannot start `{name}` (the chain's binary is `{}`)",
-            task.aliases.join("` or `")
-        ),
+    let failure = if is_alias || task.aliases.is_empty() {
+        format!("cannot start `{name}` in {}", task.directory.display())
+    } else {
+        let aliases = task.aliases.join("` or `");
+        format!("cannot start `{name}` (the chain's binary is `{aliases}`)")
     };
     let mut child = spawned.context(InfraCode::Command, failure)?;
     let group = Group(child.id().unwrap_or_default());
     let stdout = tasks::spawn(read_end(child.stdout.take()));
     let stderr = tasks::spawn(read_end(child.stderr.take()));
     let exit = match tokio::time::timeout_at(deadline, child.wait()).await {
-        Ok(status) => (status.ok().and_then(|status| status.code())).map_or(Exit::Signal, Exit::Code),
+        Ok(Ok(status)) => status.code().map_or(Exit::Signal, Exit::Code),
+        Ok(Err(_)) => Exit::Signal,
         Err(_) => Exit::TimedOut,
     };
     drop(group);
@@ -261,16 +266,20 @@ fn collect_assertions(
     if !AssertionPipe::is_wanted_by(command) {
         return Ok(None);
     }
-    let dir = Some(PathBuf::from(SHARED_MEMORY)).filter(|dir| dir.is_dir());
+    let dir = if Path::new(SHARED_MEMORY).is_dir() {
+        SHARED_MEMORY.into()
+    } else {
+        std::env::temp_dir()
+    };
     let assertions = Arc::clone(assertions);
-    let collect = move |line: String| lock(&assertions).push(&line);
-    AssertionPipe::open(command, &dir.unwrap_or_else(std::env::temp_dir), collect).map(Some)
+    AssertionPipe::open(command, &dir, move |line| lock(&assertions).push(&line)).map(Some)
 }
 
 /// Reads a pipe until it closes, and returns the last [`MAX_OUTPUT`] bytes.
 async fn read_end(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let Some(mut pipe) = pipe else { return String::new() };
-    let (mut kept, mut omitted) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut omitted = 0;
     while let Ok(1..) = (&mut pipe).take(MAX_OUTPUT as u64).read_to_end(&mut kept).await {
         omitted += kept.drain(..kept.len().saturating_sub(MAX_OUTPUT)).len();
     }

@@ -16,19 +16,26 @@ use super::snapshots::NOT_DATA;
 /// # Errors
 /// `infra/home`, with the pattern and the OS error.
 pub fn digests(root: &Path, pattern: &str) -> Result<Vec<Digest>, InfraError> {
-    let hash_all = || -> io::Result<Vec<Digest>> {
-        let root = ConfinedDir::create(root)?;
-        let hash = |file: String| digest(&root, &file).map(|(size, sha256)| Digest { file, size, sha256 });
-        matching_files(&root, pattern)?.into_iter().map(hash).collect()
-    };
-    hash_all().context(InfraCode::Home, format!("cannot read {pattern}"))
+    hash_matching_files(root, pattern).context(InfraCode::Home, format!("cannot read {pattern}"))
+}
+
+fn hash_matching_files(root: &Path, pattern: &str) -> io::Result<Vec<Digest>> {
+    let root = ConfinedDir::create(root)?;
+    let mut digests = Vec::new();
+    for file in matching_files(&root, pattern)? {
+        let (size, sha256) = digest(&root, &file)?;
+        digests.push(Digest { file, size, sha256 });
+    }
+    Ok(digests)
 }
 
 /// Inverts the bytes that `damages` lists in files under `root`. Skips a file whose SHA-256 differs from the one that
 /// its `Damage` expects, so that a repeated request does not invert the bytes back.
 pub(crate) fn corrupt_files(root: &Path, damages: &[Damage]) -> Result<(), InfraError> {
-    let corrupt = |damage| flip_bytes(root, damage).context(InfraCode::Home, format!("cannot corrupt {}", damage.file));
-    damages.iter().try_for_each(corrupt)
+    for damage in damages {
+        flip_bytes(root, damage).context(InfraCode::Home, format!("cannot corrupt {}", damage.file))?;
+    }
+    Ok(())
 }
 
 fn flip_bytes(root: &Path, Damage { file, sha256, offsets }: &Damage) -> io::Result<()> {

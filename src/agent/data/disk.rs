@@ -154,13 +154,13 @@ impl Mount {
         config.n_threads = Some(THREADS);
         let filesystem = Passthrough::new(self.below, disk, exempt);
         let session = fuser::Session::from_fd(filesystem, self.device.into(), fuser::SessionACL::All, config)?;
-        let run = move || {
+        std::thread::Builder::new().spawn(move || {
             // The kernel has already applied the node's umask. The process's other threads keep their own.
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)?;
             nix::sys::stat::umask(nix::sys::stat::Mode::empty());
             session.run()
-        };
-        std::thread::Builder::new().spawn(run).map(drop)
+        })?;
+        Ok(())
     }
 }
 

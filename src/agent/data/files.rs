@@ -34,13 +34,14 @@ pub fn write<C: AsRef<[u8]>>(
             volume.create_dir_all(parent)?;
             // The containers of a pod may write the same file at once. Some file systems cannot lock a directory.
             let _lock = volume.open_for_locking(parent).ok().filter(lock_briefly);
-            let exists = || match volume.exists(to) {
-                // The node has linked the file to one outside, which is left alone.
-                Err(error) if error.kind() == ESCAPE => Ok(true),
-                result => result,
-            };
-            if policy == WritePolicy::Once && exists()? {
-                return Ok(());
+            if policy == WritePolicy::Once {
+                match volume.exists(to) {
+                    Ok(false) => {}
+                    Ok(true) => return Ok(()),
+                    // The node has linked the file to one outside, which is left alone.
+                    Err(error) if error.kind() == ESCAPE => return Ok(()),
+                    Err(error) => return Err(error),
+                }
             }
             volume.write(to, content()?, if secret { 0o600 } else { 0o644 })
         }
@@ -85,7 +86,8 @@ pub(crate) fn install(from: &Path, to: &Path) -> io::Result<()> {
     fs_err::create_dir_all(to)?;
     for entry in fs_err::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         // Follow symlinks, which may point outside the directory.
         let metadata = fs_err::metadata(&source)?;
         if metadata.is_dir() {

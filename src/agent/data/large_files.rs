@@ -84,7 +84,8 @@ pub fn install(stored: &Path, volume: &ConfinedDir, at: &Path, policy: WritePoli
 fn unpack_once(stored: &Path, volume: &ConfinedDir) -> io::Result<()> {
     volume.create_dir_all(DIRECTORY)?;
     // The containers of a pod start concurrently. Some file systems cannot lock a directory.
-    let _lock = (volume.open_for_locking(DIRECTORY).ok()).filter(|directory| directory.lock().is_ok());
+    let directory = volume.open_for_locking(DIRECTORY).ok();
+    let _lock = directory.filter(|directory| directory.lock().is_ok());
     let marker = Path::new(DIRECTORY).join("unpacked");
     if volume.metadata(&marker)?.is_some() {
         return Ok(());
@@ -113,14 +114,15 @@ fn make_read_only(path: &Path) -> io::Result<()> {
 /// Copies exactly `size` bytes to the read-only file `name`, which exists only once it is complete.
 fn store(from: impl Read, size: u64, directory: &ConfinedDir, name: &str) -> io::Result<()> {
     let mut from = io::BufReader::with_capacity(CHUNK, from.take(size));
-    let copy = |file: &mut std::fs::File| match io::copy(&mut from, file)? {
-        copied if copied < size => {
+    directory.replace_file(name, MODE, |file| {
+        let copied = io::copy(&mut from, file)?;
+        if copied < size {
             let message = format!("the content ends after {copied} of {size} bytes");
-            Err(io::Error::new(io::ErrorKind::UnexpectedEof, message))
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, message));
         }
-        _ => Ok(()),
-    };
-    directory.replace_file(name, MODE, copy).map(drop)
+        Ok(())
+    })?;
+    Ok(())
 }
 
 /// Arguments of the subcommand `supervise-receive`, which receives a node's large files from trialnet.
@@ -134,8 +136,12 @@ pub struct ReceiveArgs {
 }
 
 fn parse_file(text: &str) -> Result<(String, u64), &'static str> {
-    let file = (text.split_once('=')).and_then(|(name, size)| Some((name.to_owned(), size.parse().ok()?)));
-    file.ok_or("expected NAME=BYTES")
+    if let Some((name, size)) = text.split_once('=')
+        && let Ok(size) = size.parse()
+    {
+        return Ok((name.to_owned(), size));
+    }
+    Err("expected NAME=BYTES")
 }
 
 /// Waits until trialnet has sent each file that is not stored yet.

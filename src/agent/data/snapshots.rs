@@ -64,7 +64,8 @@ fn wipe_data(volume: &ConfinedDir, directory: &Path, keep: &[PathBuf]) -> io::Re
 }
 
 fn create_snapshot(volume: &Path, name: &str) -> io::Result<()> {
-    let (volume, to) = (ConfinedDir::create(volume)?, snapshot_dir(name));
+    let volume = ConfinedDir::create(volume)?;
+    let to = snapshot_dir(name);
     volume.remove_all(&to)?;
     volume.create_dir_all(&to)?;
     // The copy would contain itself if the snapshots were linked into the data.
@@ -106,12 +107,12 @@ fn is_data(path: &Path) -> bool {
 fn copy_entries(from: &ConfinedDir, to: &ConfinedDir, directory: &Path, keep: &[PathBuf]) -> io::Result<()> {
     for (name, _) in from.list(directory)? {
         let path = directory.join(name);
-        let Some(metadata) = from
-            .metadata(&path)?
-            .filter(|_| is_data(&path) && !keep.contains(&path))
-        else {
+        let Some(metadata) = from.metadata(&path)? else {
             continue;
         };
+        if !is_data(&path) || keep.contains(&path) {
+            continue;
+        }
         if metadata.is_dir() {
             to.create_dir_all(&path)?;
             copy_entries(from, to, &path, keep)?;

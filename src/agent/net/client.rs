@@ -125,13 +125,11 @@ impl Domain {
     /// Fails unless the DNS answers for the one Service that every cluster has.
     async fn check(&self) -> Result<(), Failure> {
         let known = format!("kubernetes.default.{}.", self.services);
-        let failed = |error| {
-            (
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("the cluster's DNS has failed: {error}"),
-            )
-        };
-        look_up(&known, 0).await.map(drop).map_err(failed)
+        if let Err(error) = look_up(&known, 0).await {
+            let message = format!("the cluster's DNS has failed: {error}");
+            return Err((StatusCode::SERVICE_UNAVAILABLE, message));
+        }
+        Ok(())
     }
 }
 

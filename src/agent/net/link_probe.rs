@@ -69,9 +69,12 @@ pub async fn probe_links(probes: Vec<LinkProbe>, source: Source, timeout: Ms) ->
             .zip(probe.accepts)
             .map(|(all, ends)| received_by_listener(all, ends));
         async move {
-            let measure = |address| time_to_first_byte(address, source(address), &probe.handshake, timeout);
-            let direct = async { measure(tokio::net::lookup_host(probe.direct.as_deref()?).await.ok()?.next()?).await };
-            let (first_byte, baseline) = tokio::join!(measure(probe.address), direct);
+            let direct = async {
+                let address = tokio::net::lookup_host(probe.direct.as_deref()?).await.ok()?.next()?;
+                time_to_first_byte(address, source(address), &probe.handshake, timeout).await
+            };
+            let over_link = time_to_first_byte(probe.address, source(probe.address), &probe.handshake, timeout);
+            let (first_byte, baseline) = tokio::join!(over_link, direct);
             LinkEvidence {
                 link: probe.link,
                 first_byte,

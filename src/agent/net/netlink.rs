@@ -79,8 +79,10 @@ pub(crate) fn message(kind: u16, flags: u16, number: u32, body: &[u8]) -> Vec<u8
 
 /// Returns whether `datagram` contains the kernel's acknowledgment of the message with sequence number `number`.
 pub(crate) fn acknowledged(datagram: &[u8], number: u32) -> io::Result<bool> {
-    let is_acknowledgment = |message: &Message<'_>| message.kind == NLMSG_ERROR && message.sequence == number;
-    Ok(parse(datagram)?.iter().any(is_acknowledgment))
+    let messages = parse(datagram)?;
+    Ok(messages
+        .iter()
+        .any(|message| message.kind == NLMSG_ERROR && message.sequence == number))
 }
 
 /// A netlink message from the kernel.
@@ -98,7 +100,8 @@ pub(crate) fn parse(mut bytes: &[u8]) -> io::Result<Vec<Message<'_>>> {
     let mut messages = Vec::new();
     while let (Some(length), Some(kind), Some(sequence)) = (field(bytes, 0), field(bytes, 4), field(bytes, 8)) {
         let length = u32::from_ne_bytes(length) as usize;
-        let (kind, sequence) = (u16::from_ne_bytes(kind), u32::from_ne_bytes(sequence));
+        let kind = u16::from_ne_bytes(kind);
+        let sequence = u32::from_ne_bytes(sequence);
         let body = bytes.get(HEADER..length).ok_or(io::ErrorKind::InvalidData)?;
         match field(body, 0).map(i32::from_ne_bytes) {
             Some(code) if kind == NLMSG_ERROR && code != 0 => return Err(io::Error::from_raw_os_error(-code)),

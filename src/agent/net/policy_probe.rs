@@ -40,7 +40,8 @@ pub struct PolicyProbeArgs {
 pub async fn run(args: &PolicyProbeArgs) -> io::Result<()> {
     let Some(ip) = args.server else {
         // The denied port comes first, so that it is open whenever the allowed one is.
-        let (denied, allowed) = (listen(DENIED_PORT).await?, listen(ALLOWED_PORT).await?);
+        let denied = listen(DENIED_PORT).await?;
+        let allowed = listen(ALLOWED_PORT).await?;
         loop {
             tokio::select! {
                 _ = denied.accept() => {}

@@ -143,8 +143,8 @@ impl Shape {
         if !self.is_delayed() {
             return arrival;
         }
-        let micros = |ms: Ms| ms.0.saturating_mul(1000);
-        let (latency, jitter) = (micros(self.latency), micros(self.jitter));
+        let latency = self.latency.0.saturating_mul(1000);
+        let jitter = self.jitter.0.saturating_mul(1000);
         let delay = rand::random_range(latency.saturating_sub(jitter)..=latency.saturating_add(jitter));
         arrival + Duration::from_micros(delay)
     }
@@ -295,9 +295,11 @@ impl Links {
             let pacer = Arc::clone(self.pacers.entry((from.clone(), to.clone())).or_default());
             Direction { pacer, reverse }
         });
-        let (route, both) = (Arc::new(route), directions.clone());
-        let proxy = move |client| proxy_connection(client, Arc::clone(&route), both.clone(), watched.clone());
-        let task = tasks::spawn(serve(listener, proxy));
+        let route = Arc::new(route);
+        let both = directions.clone();
+        let task = tasks::spawn(serve(listener, move |client| {
+            proxy_connection(client, Arc::clone(&route), both.clone(), watched.clone())
+        }));
         let link = Link {
             shape,
             directions,
@@ -318,8 +320,10 @@ impl Links {
         if let Some(unknown) = shapes.iter().find(|shape| !self.has(&shape.link)) {
             return Err(unknown_link(&unknown.link));
         }
-        let pair = |limit: &LinkRateLimit| ((limit.from.clone(), limit.to.clone()), limit.rate);
-        let rates: BTreeMap<_, _> = rates.iter().map(pair).collect();
+        let rates: BTreeMap<_, _> = rates
+            .iter()
+            .map(|limit| ((limit.from.clone(), limit.to.clone()), limit.rate))
+            .collect();
         if let Some((from, to)) = rates.keys().find(|pair| !self.pacers.contains_key(pair)) {
             let message = format!("there is no link between {from} and {to}");
             return Err(InfraError::new(InfraCode::Io, message));
@@ -443,7 +447,8 @@ async fn proxy_connection(
     drop(client.set_nodelay(true));
     let probe_target = route.probe_target(address);
     let mut early = Vec::new();
-    let (mut next, mut first_failure) = (None, None);
+    let mut next = None;
+    let mut first_failure = None;
     let mut target = loop {
         if wait_for_link(&client, &mut shape, &mut early, next).await.is_none() {
             return;
@@ -463,9 +468,16 @@ async fn proxy_connection(
     let broken = {
         let (from_client, to_client) = client.split();
         let (from_target, to_target) = target.split();
-        let sender = |early, stream| Sender { early, stream };
-        let outbound = forward(sender(early, from_client), to_target, outbound, shape.clone());
-        let inbound = forward(sender(Vec::new(), from_target), to_client, inbound, shape);
+        let from_client = Sender {
+            early,
+            stream: from_client,
+        };
+        let from_target = Sender {
+            early: Vec::new(),
+            stream: from_target,
+        };
+        let outbound = forward(from_client, to_target, outbound, shape.clone());
+        let inbound = forward(from_target, to_client, inbound, shape);
         tokio::try_join!(outbound, inbound).is_err()
     };
     if broken {

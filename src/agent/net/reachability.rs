@@ -62,8 +62,10 @@ fn is_blocked(to_listener: io::ErrorKind, to_node: io::ErrorKind) -> bool {
 }
 
 pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out");
-    timeout(TIMEOUT, TcpStream::connect(address)).await.map_err(late)?
+    match timeout(TIMEOUT, TcpStream::connect(address)).await {
+        Ok(result) => result,
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the connection timed out")),
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ use trialnet_model::record::traffic::Socket;
 pub fn socket_table() -> Option<Vec<Socket>> {
     #[cfg(target_os = "linux")]
     {
-        (super::sockets::all().inspect_err(|error| tracing::debug!("cannot list sockets: {error}"))).ok()
+        super::sockets::all()
+            .inspect_err(|error| tracing::debug!("cannot list sockets: {error}"))
+            .ok()
     }
     #[cfg(not(target_os = "linux"))]
     {
@@ -48,17 +50,27 @@ pub(crate) enum Dialer {
 /// Finds out which node of the run `run` holds the client's end of the TCP connection from `client` to `server`; `None`
 /// if that end is already closed. Blocks.
 pub(crate) fn identify_dialer(run: &str, client: SocketAddr, server: SocketAddr) -> Option<Dialer> {
-    let is_client = |socket: &Socket| (socket.local, socket.remote) == (client, server) && socket.inode != 0;
-    let find_inode = || Some(socket_table()?.into_iter().find(is_client)?.inode);
-    let inode = find_inode()?;
-    let node = process_table::list_pids().find_map(|pid| {
+    let inode = find_inode(client, server)?;
+    for pid in process_table::list_pids() {
         // A process that has cleared its environment belongs to the node of its group's leader.
-        let of_leader = || process_table::node_or_command_of(process_table::group_of(pid)?, run);
-        let node = process_table::node_or_command_of(pid, run).or_else(of_leader)?;
-        socket_inodes(pid).any(|held| held == inode).then_some(node)
-    });
+        let node = process_table::node_or_command_of(pid, run)
+            .or_else(|| process_table::node_or_command_of(process_table::group_of(pid)?, run));
+        if let Some(node) = node
+            && socket_inodes(pid).any(|held| held == inode)
+        {
+            return Some(Dialer::Node(node));
+        }
+    }
     // A node may have closed the socket during the search.
-    node.map(Dialer::Node).or_else(|| find_inode().map(|_| Dialer::Other))
+    find_inode(client, server).map(|_| Dialer::Other)
+}
+
+/// Returns the inode of the open socket that is connected from `local` to `remote`.
+fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+    socket_table()?
+        .into_iter()
+        .find(|socket| socket.local == local && socket.remote == remote && socket.inode != 0)
+        .map(|socket| socket.inode)
 }
 
 #[cfg(test)]

@@ -84,15 +84,6 @@ fn dump(family: u8, transport: Transport, states: u32) -> io::Result<Vec<Socket>
 
 /// Parses a `struct inet_diag_msg` and its attributes; `None` for any other message.
 fn read_socket(body: &[u8], transport: Transport) -> Option<Socket> {
-    // The socket ID follows the family, state, timer and retransmits: two ports and two addresses, in network order.
-    let address = |ip_at: usize, port_at: usize| {
-        let ip = match *body.first()? {
-            AF_INET => IpAddr::from(field::<4>(body, ip_at)?),
-            AF_INET6 => IpAddr::from(field::<16>(body, ip_at)?).to_canonical(),
-            _ => return None,
-        };
-        Some(SocketAddr::new(ip, u16::from_be_bytes(field(body, port_at)?)))
-    };
     let mut received = 0;
     for (kind, value) in netlink::attributes(body.get(MESSAGE..)?) {
         if kind == INET_DIAG_INFO {
@@ -102,13 +93,24 @@ fn read_socket(body: &[u8], transport: Transport) -> Option<Socket> {
             received = charged.map(u32::from_ne_bytes).map(u64::from).sum();
         }
     }
+    // The socket ID follows the family, state, timer and retransmits: two ports and two addresses, in network order.
     Some(Socket {
         transport,
-        local: address(8, 4)?,
-        remote: address(24, 6)?,
+        local: read_address(body, 8, 4)?,
+        remote: read_address(body, 24, 6)?,
         inode: u32::from_ne_bytes(field(body, INODE)?),
         received,
     })
+}
+
+/// Reads the IP address and the port at these offsets of a `struct inet_diag_msg`.
+fn read_address(body: &[u8], ip_at: usize, port_at: usize) -> Option<SocketAddr> {
+    let ip = match *body.first()? {
+        AF_INET => IpAddr::from(field::<4>(body, ip_at)?),
+        AF_INET6 => IpAddr::from(field::<16>(body, ip_at)?).to_canonical(),
+        _ => return None,
+    };
+    Some(SocketAddr::new(ip, u16::from_be_bytes(field(body, port_at)?)))
 }
 
 #[cfg(test)]

@@ -63,7 +63,10 @@ pub(super) async fn serve_with<F>(
 /// Connects a `CONNECT` request to its port. Any other request is a ping.
 async fn respond(request: Request<Incoming>) -> Result<Response<Empty<Bytes>>, !> {
     let mut response = Response::default();
-    let Some(port) = request.uri().port_u16().filter(|_| request.method() == Method::CONNECT) else {
+    if request.method() != Method::CONNECT {
+        return Ok(response);
+    }
+    let Some(port) = request.uri().port_u16() else {
         return Ok(response);
     };
     let mut dialing = Box::pin(maybe_done(dial(port)));

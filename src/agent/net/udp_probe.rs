@@ -144,12 +144,12 @@ pub(crate) async fn in_netns<T: Send + 'static>(
     pod: Pod,
     act: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let enter = move || match pod {
+    tasks::spawn_blocking(move || match pod {
         #[cfg(target_os = "linux")]
         Some(pod) => crate::process::pods::in_pod_netns(&pod, act),
         _ => act(),
-    };
-    tasks::spawn_blocking(enter).await?
+    })
+    .await?
 }
 
 impl ProbeListeners {
@@ -157,9 +157,12 @@ impl ProbeListeners {
     pub(crate) async fn run(&self, probe: UdpProbe, pod: Pod) -> io::Result<Value> {
         Ok(match probe {
             UdpProbe::Listen => {
-                let bind = || Ok((socket()?, std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?));
-                let ((udp, tcp), corrupted) =
-                    in_netns(pod.clone(), move || bind().map(|both| (both, checksum_errors()))).await?;
+                let (udp, tcp, corrupted) = in_netns(pod.clone(), || {
+                    let udp = socket()?;
+                    let tcp = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+                    Ok((udp, tcp, checksum_errors()))
+                })
+                .await?;
                 json!(ProbePorts {
                     datagrams: self.listen(pod, udp, corrupted)?,
                     connections: echo_briefly(tcp)?,
@@ -183,7 +186,9 @@ impl ProbeListeners {
         setsockopt(&socket, sockopt::RcvBuf, &BUFFER)?;
         let port = socket.local_addr()?.port();
         let counts = Counts::default();
-        let (open, task_counts, listeners) = (socket.clone(), counts.clone(), self.clone());
+        let open = socket.clone();
+        let task_counts = counts.clone();
+        let listeners = self.clone();
         let key = (pod.clone(), port);
         let counting = tasks::spawn(async move {
             drop(tokio::time::timeout(LISTEN_TIMEOUT, count(&open, &task_counts)).await);
@@ -257,7 +262,8 @@ fn count_datagram(datagram: &[u8], counts: &Counts) {
     let Some(&[high, low, a, b, c, d, ..]) = datagram.strip_prefix(MAGIC) else {
         return;
     };
-    let (mut senders, number) = (lock(counts), u32::from_be_bytes([a, b, c, d]));
+    let number = u32::from_be_bytes([a, b, c, d]);
+    let mut senders = lock(counts);
     let (counts, seen) = senders.entry(u16::from_be_bytes([high, low])).or_default();
     if seen.insert(number) {
         counts.received += 1;
@@ -309,7 +315,8 @@ async fn send(
     let sequence = datagram.len()..datagram.len() + size_of::<u32>();
     datagram.resize(sequence.end.max(burst.size as usize), 0);
     let start = Instant::now();
-    let (mut sent, mut turns) = (0, sockets.iter().cycle());
+    let mut sent = 0;
+    let mut turns = sockets.iter().cycle();
     while sent < burst.count {
         let elapsed = start.elapsed() + PAUSE;
         let due = match burst.spread {
@@ -343,21 +350,27 @@ fn checksum_errors() -> u32 {
     let table = std::fs::read_to_string("/proc/thread-self/net/snmp").unwrap_or_default();
     // One line has the names of the counters, and the next has their values.
     let mut lines = table.lines().filter(|line| line.starts_with("Udp:"));
-    let mut columns = || lines.next().unwrap_or_default().split(' ');
-    let counter = columns().zip(columns()).find(|(name, _)| *name == "InCsumErrors");
+    let names = lines.next().unwrap_or_default().split(' ');
+    let values = lines.next().unwrap_or_default().split(' ');
+    let counter = names.zip(values).find(|(name, _)| *name == "InCsumErrors");
     counter.and_then(|(_, value)| value.parse().ok()).unwrap_or(0)
 }
 
 /// Returns how many datagrams to `port` the kernel dropped because the socket's receive buffer was full.
 fn buffer_drops(port: u16) -> u64 {
     let table = std::fs::read_to_string("/proc/thread-self/net/udp").unwrap_or_default();
-    // The second column ends in the hexadecimal local port, and the last column is the drop count.
-    let drops = |line: &str| {
+    let mut total = 0;
+    for line in table.lines() {
+        // The second column ends in the hexadecimal local port, and the last column is the drop count.
         let mut columns = line.split_whitespace();
-        let local = columns.nth(1)?.rsplit(':').next()?;
-        (u16::from_str_radix(local, 16) == Ok(port)).then(|| columns.last()?.parse::<u64>().ok())?
-    };
-    table.lines().filter_map(drops).sum()
+        if let Some((_, local)) = columns.nth(1).and_then(|address| address.rsplit_once(':'))
+            && u16::from_str_radix(local, 16) == Ok(port)
+            && let Some(Ok(drops)) = columns.last().map(str::parse::<u64>)
+        {
+            total += drops;
+        }
+    }
+    total
 }
 
 #[cfg(test)]

@@ -75,7 +75,10 @@ impl Access {
         let is_name = namespace
             .chars()
             .all(|char| char.is_ascii_alphanumeric() || char == '-');
-        let key = is_name.then(|| std::fs::read(self.keys.join(namespace)).ok())??;
+        if !is_name {
+            return None;
+        }
+        let key = std::fs::read(self.keys.join(namespace)).ok()?;
         (!key.is_empty()).then_some(key)
     }
 
@@ -110,7 +113,9 @@ impl Access {
     fn lock_pod(&self, pod: &Pod, run: &str) -> Result<Option<Arc<PodLock>>, InfraError> {
         let mut locks = lock(&self.locks);
         locks.retain(|_, held| held.strong_count() > 0);
-        if let Some(held) = (locks.get(&pod.uid).and_then(Weak::upgrade)).filter(|held| held.run == run) {
+        if let Some(held) = locks.get(&pod.uid).and_then(Weak::upgrade)
+            && held.run == run
+        {
             return Ok(Some(held));
         }
         let Ok(directory) = File::open(&pod.directory) else {

@@ -103,23 +103,16 @@ impl DelayConfig {
         if self.until < now {
             return Some(Verdict::Accept);
         }
-        if let Some(verdict) = self
-            .rules
-            .dns
-            .as_ref()
-            .and_then(|fault| super::dns::rewrite(&packet, fault))
+        if let Some(fault) = &self.rules.dns
+            && let Some(verdict) = super::dns::rewrite(&packet, fault)
         {
             return Some(verdict);
         }
         let from = field(&packet, SENDER).map_or(Ipv4Addr::UNSPECIFIED, Ipv4Addr::from);
         let on_port = find_port_rule(&packet, &self.rules.ports);
-        let has = |anomaly| {
-            let mut rules = self.rules.anomalies.iter();
-            rules.any(|rule| rule.anomaly == anomaly && rule.peer.contains(&from) && rand::random_bool(rule.share))
-        };
         // After the ports and UDP's length, so that the checksum is what rejects the packet.
         let payload = HEADER as usize + 8..packet.len();
-        if has(PacketAnomaly::Corrupt) && !payload.is_empty() {
+        if self.draw_anomaly(PacketAnomaly::Corrupt, from) && !payload.is_empty() {
             packet[rand::random_range(payload)] ^= 1 << rand::random_range(0..8);
             return Some(Verdict::Replace(packet));
         }
@@ -130,11 +123,18 @@ impl DelayConfig {
                 sample_delay(rule.shape.latency, rule.shape.jitter)
             });
         let flow = (from, on_port.map(|rule| rule.port));
-        match has(PacketAnomaly::Reorder) {
-            true => delayed.push_out_of_order(id, flow, due),
-            false => delayed.push(id, flow, due),
+        if self.draw_anomaly(PacketAnomaly::Reorder, from) {
+            delayed.push_out_of_order(id, flow, due);
+        } else {
+            delayed.push(id, flow, due);
         }
         None
+    }
+
+    /// Decides at random whether a packet from the address `from` gets this `anomaly`.
+    fn draw_anomaly(&self, anomaly: PacketAnomaly, from: Ipv4Addr) -> bool {
+        let mut rules = self.rules.anomalies.iter();
+        rules.any(|rule| rule.anomaly == anomaly && rule.peer.contains(&from) && rand::random_bool(rule.share))
     }
 }
 
@@ -154,7 +154,8 @@ impl Delays {
             *known = config;
         } else if rules.needs_queue() {
             let queue = Queue::open()?;
-            let (pod, delays) = (pod.to_owned(), self.clone());
+            let pod = pod.to_owned();
+            let delays = self.clone();
             all.insert(pod.clone(), config);
             std::thread::spawn(move || delays.serve(&pod, queue));
         }
@@ -164,7 +165,8 @@ impl Delays {
     /// Releases each of a pod's queued packets after its delay. Returns once the queue is empty and the pod's delay
     /// rules were removed or have expired.
     fn serve(&self, pod: &str, queue: Queue) {
-        let (mut delayed, mut copy_length) = (DelayedPackets::default(), MAX_COPY);
+        let mut delayed = DelayedPackets::default();
+        let mut copy_length = MAX_COPY;
         loop {
             let wait = delayed.due().map_or(POLL_INTERVAL, |due| {
                 due.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)
@@ -175,7 +177,8 @@ impl Delays {
             // The lock prevents rule changes, so no packet queued under earlier rules is missed.
             let arrived = queue.drain();
             let Some(config) = all.get(pod) else { return };
-            if std::mem::replace(&mut copy_length, config.copy_length()) != copy_length {
+            if copy_length != config.copy_length() {
+                copy_length = config.copy_length();
                 drop(queue.send(CONFIG, 0, |body| set_copy_length(body, copy_length)));
             }
             for (id, packet) in arrived {
@@ -203,19 +206,22 @@ impl Delays {
 
 /// Returns the rule for the port to or from which an IP `packet` goes.
 fn find_port_rule<'a>(packet: &[u8], rules: &'a [PortRule]) -> Option<&'a PortRule> {
+    if packet.get(9) != Some(&TCP) {
+        return None;
+    }
     let header_length = usize::from(packet.first()? & 0xf) * 4;
-    let end = |address, port| {
-        Some((
-            Ipv4Addr::from(field::<4>(packet, address)?),
-            u16::from_be_bytes(field(packet, port)?),
-        ))
-    };
-    let (sender, receiver) = (end(SENDER, header_length)?, end(RECEIVER, header_length + 2)?);
-    let matches = |rule: &&PortRule| {
+    let sender = read_endpoint(packet, SENDER, header_length)?;
+    let receiver = read_endpoint(packet, RECEIVER, header_length + 2)?;
+    rules.iter().find(|rule| {
         let mut ends = [(receiver, sender.0), (sender, receiver.0)].into_iter();
         ends.any(|(own, client)| own == (rule.ip, rule.port) && Some(client) != rule.except)
-    };
-    rules.iter().find(matches).filter(|_| packet.get(9) == Some(&TCP))
+    })
+}
+
+/// Reads the IP address and the port at these offsets of a `packet`.
+fn read_endpoint(packet: &[u8], address: usize, port: usize) -> Option<(Ipv4Addr, u16)> {
+    let address = Ipv4Addr::from(field::<4>(packet, address)?);
+    Some((address, u16::from_be_bytes(field(packet, port)?)))
 }
 
 /// Returns a random delay, uniform within `latency` ± `jitter`.
@@ -325,7 +331,8 @@ impl Queue {
 
     /// Returns the ID and the first bytes of every packet that the kernel has queued since the last call.
     fn drain(&self) -> Vec<(u32, Vec<u8>)> {
-        let (mut buffer, mut packets) = ([0; MAX_COPY as usize + 4096], Vec::new());
+        let mut buffer = [0; MAX_COPY as usize + 4096];
+        let mut packets = Vec::new();
         loop {
             match recv(self.0.as_raw_fd(), &mut buffer, MsgFlags::empty()) {
                 Ok(count) => packets.extend(parse_packet(&buffer[..count])),
@@ -355,13 +362,17 @@ fn set_copy_length(body: &mut Attributes, length: u32) {
 
 /// Parses an NFQUEUE message into the queued packet's ID and first bytes; `None` if the message has no packet.
 fn parse_packet(message: &[u8]) -> Option<(u32, Vec<u8>)> {
-    let is_packet = field(message, 4).map(u16::from_ne_bytes) == Some(SUBSYSTEM << 8 | PACKET);
+    if u16::from_ne_bytes(field(message, 4)?) != SUBSYSTEM << 8 | PACKET {
+        return None;
+    }
     // Skip `struct nlmsghdr` and `struct nfgenmsg`.
-    let attributes = message.get(20..).filter(|_| is_packet)?;
-    let find = |wanted| netlink::attributes(attributes).find_map(|(kind, value)| (kind == wanted).then_some(value));
+    let attributes = message.get(20..)?;
     // `NFQA_PACKET_HDR` and `NFQA_PAYLOAD`.
-    let id = u32::from_be_bytes(field(find(1)?, 0)?);
-    Some((id, find(10).unwrap_or_default().to_vec()))
+    let (_, header) = netlink::attributes(attributes).find(|(kind, _)| *kind == 1)?;
+    let (_, payload) = netlink::attributes(attributes)
+        .find(|(kind, _)| *kind == 10)
+        .unwrap_or_default();
+    Some((u32::from_be_bytes(field(header, 0)?), payload.to_vec()))
 }
 
 /// Checks that NFQUEUE works in this thread's network namespace, leaving nothing behind.

@@ -63,7 +63,8 @@ fn matches(fault: &DnsFault, name: &str) -> bool {
 
 /// Returns a packet with these IPv4 and UDP `headers`, whose lengths and checksums are set for `payload`.
 fn with_payload(headers: &[u8], payload: &[u8]) -> Vec<u8> {
-    let (mut packet, udp) = ([headers, payload].concat(), headers.len() - UDP_HEADER);
+    let mut packet = [headers, payload].concat();
+    let udp = headers.len() - UDP_HEADER;
     // A UDP checksum of 0 means none (RFC 768).
     for (offset, value) in [(2, packet.len()), (10, 0), (udp + 4, packet.len() - udp), (udp + 6, 0)] {
         packet[offset..offset + 2].copy_from_slice(&(value as u16).to_be_bytes());
@@ -85,15 +86,10 @@ pub(super) fn resolve(pod: &str, name: &str) -> io::Result<DnsResult> {
         .iter()
         .find_map(|pid| read_resolv_conf(*pid).ok())
         .unwrap_or_default();
-    let setting = |key| {
-        config
-            .lines()
-            .find_map(|line| line.strip_prefix(key)?.split_whitespace().next())
-    };
-    let server: Option<Ipv4Addr> = setting("nameserver").and_then(|address| address.parse().ok());
+    let server: Option<Ipv4Addr> = find_setting(&config, "nameserver").and_then(|address| address.parse().ok());
     let server = server.ok_or_else(|| io::Error::other("the pod's resolv.conf has no IPv4 name server"))?;
 
-    let name = format!("{name}.{}", setting("search").unwrap_or_default());
+    let name = format!("{name}.{}", find_setting(&config, "search").unwrap_or_default());
     let mut query = Packet::new_query(rand::random());
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     query.questions.push(Question::new(
@@ -110,6 +106,13 @@ pub(super) fn resolve(pod: &str, name: &str) -> io::Result<DnsResult> {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(DnsResult::Timeout),
         length => parse_result(&buffer[..length?]),
     }
+}
+
+/// Returns the first value of `key` in `config`, the content of a `resolv.conf`.
+fn find_setting<'a>(config: &'a str, key: &str) -> Option<&'a str> {
+    config
+        .lines()
+        .find_map(|line| line.strip_prefix(key)?.split_whitespace().next())
 }
 
 /// Reads the `resolv.conf` of a process. A container could make it a FIFO or a device, which must not block the agent.

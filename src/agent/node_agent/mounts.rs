@@ -50,7 +50,8 @@ impl ReadOnlyVolumes {
         for container in containers {
             let mut flags = container.flags | MsFlags::MS_REMOUNT | MsFlags::MS_BIND;
             flags.set(MsFlags::MS_RDONLY, read_only);
-            let (volumes, pod, none) = (Arc::clone(&self.0), pod.to_owned(), None::<&str>);
+            let volumes = Arc::clone(&self.0);
+            let pod = pod.to_owned();
             let namespace = container.namespace.metadata()?.ino();
             container.enter_volume(move |volume| {
                 if statvfs(volume)?.flags().contains(FsFlags::ST_RDONLY) == read_only {
@@ -64,7 +65,7 @@ impl ReadOnlyVolumes {
                 } else if !lock(&volumes).remove(&id) {
                     return Err(io::Error::other("this node agent has not made the volume read-only"));
                 }
-                mount(none, volume, none, flags, none).map_err(|error| match error {
+                mount(None::<&str>, volume, None::<&str>, flags, None::<&str>).map_err(|error| match error {
                     Errno::EBUSY => io::Error::other("a file on the volume is open for writing"),
                     error => error.into(),
                 })
@@ -88,7 +89,8 @@ impl Disks {
         disk.set_faults(rule.faults.clone(), lease);
         for container in containers_with_mount(pod, pids, &rule.path)? {
             if !container.has_disk {
-                let (device, supervisor) = (disk::open_device()?, container.first_pid);
+                let device = disk::open_device()?;
+                let supervisor = container.first_pid;
                 // The supervisor's own writes, such as configuration files and snapshots, are not under test.
                 container
                     .enter_volume(move |volume| Mount::new(device, volume))?
@@ -143,8 +145,10 @@ fn containers_with_mount(pod: &str, pids: &[u32], path: &Path) -> io::Result<Vec
     if path.parent() != Some(Path::new(VOLUMES)) || path.file_name().is_none() {
         return Err(io::Error::other(format!("the path is not a volume in {VOLUMES}")));
     }
-    let (mut pids, mut seen, mut containers) = (pids.to_vec(), BTreeSet::new(), Vec::new());
+    let mut pids = pids.to_vec();
     pids.sort_by_cached_key(|pid| process_table::process_status(*pid).map(|status| status.start));
+    let mut seen = BTreeSet::new();
+    let mut containers = Vec::new();
     for pid in pids {
         let process = Path::new("/proc").join(pid.to_string());
         // Skip processes that have exited. The mounts come first, because a starting container changes its namespace.
@@ -175,7 +179,7 @@ fn flags(mounts: &str, path: &Path) -> Option<MsFlags> {
         let mut fields = line.split(' ');
         fields.nth(4).filter(|at| Path::new(at) == path).and(fields.next())
     })?;
-    let flag = |option| match option {
+    let flags = options.split(',').map(|option| match option {
         "nosuid" => MsFlags::MS_NOSUID,
         "nodev" => MsFlags::MS_NODEV,
         "noexec" => MsFlags::MS_NOEXEC,
@@ -183,8 +187,8 @@ fn flags(mounts: &str, path: &Path) -> Option<MsFlags> {
         "nodiratime" => MsFlags::MS_NODIRATIME,
         "relatime" => MsFlags::MS_RELATIME,
         _ => MsFlags::empty(),
-    };
-    Some(options.split(',').map(flag).collect())
+    });
+    Some(flags.collect())
 }
 
 #[cfg(test)]

@@ -310,7 +310,8 @@ impl Batch {
 
     /// Adds the rules that apply `action` to the packets to and from the port of `rule`.
     fn port_rules(&mut self, rule: &PortRule, action: impl Fn(&mut Attributes)) {
-        let (source, destination) = (LOCAL_IN.1, LOCAL_OUT.1);
+        let source = LOCAL_IN.1;
+        let destination = LOCAL_OUT.1;
         let directions = [
             (IN, destination, TCP_DESTINATION_PORT, source),
             (OUT, source, TCP_SOURCE_PORT, destination),
@@ -424,12 +425,12 @@ impl Batch {
 
 /// Checks that the kernel accepts nf_tables rules that drop packets, in this thread's network namespace.
 pub(super) fn probe() -> io::Result<()> {
-    let rule = |loss| LossRule {
+    let losses = [0.5, 1.0].map(|loss| LossRule {
         from: vec![UNUSED_ADDRESS],
         loss,
-    };
+    });
     try_rules(&Rules {
-        losses: [0.5, 1.0].map(rule).to_vec(),
+        losses: losses.to_vec(),
         ..Rules::default()
     })
 }

@@ -43,7 +43,10 @@ impl Pauses {
     /// Keeps exactly these `containers` of a pod paused for `lease`. On failure, none of its containers is paused.
     pub(super) fn set(&self, pod: &str, containers: &[String], lease: Duration) -> io::Result<()> {
         let mut all = lock(&self.0);
-        if (all.get(pod)).is_some_and(|tracer| tracer.containers == containers && tracer.renew.send(lease).is_ok()) {
+        if let Some(tracer) = all.get(pod)
+            && tracer.containers == containers
+            && tracer.renew.send(lease).is_ok()
+        {
             return Ok(());
         }
         if let Some(Tracer { renew, thread, .. }) = all.remove(pod) {

@@ -76,20 +76,26 @@ async fn round_trip_time(
 /// Returns, for each container, the PID of its oldest process and whether it is running or paused; `None` if it has no
 /// process. A container counts as paused only if all its processes are.
 pub(super) fn processes(containers: &[String]) -> io::Result<Vec<Option<(u32, ExecutionState)>>> {
-    let inspect = |container: &String| {
-        let live = |pid: u32| {
-            Some((pid, process_table::process_status(pid)?.run)).filter(|(_, run)| *run != ExecutionState::Gone)
-        };
-        let all: Vec<_> = pods::container_pids(container)?.into_iter().filter_map(live).collect();
-        let runs = all.iter().any(|(_, run)| *run == ExecutionState::Running);
-        let run = if runs {
-            ExecutionState::Running
-        } else {
-            ExecutionState::Paused
-        };
-        Ok(all.first().map(|(pid, _)| (*pid, run)))
-    };
-    containers.iter().map(inspect).collect()
+    containers
+        .iter()
+        .map(|container| inspect_container(container))
+        .collect()
+}
+
+fn inspect_container(container: &str) -> io::Result<Option<(u32, ExecutionState)>> {
+    let mut oldest = None;
+    let mut state = ExecutionState::Paused;
+    for pid in pods::container_pids(container)? {
+        if let Some(status) = process_table::process_status(pid)
+            && status.run != ExecutionState::Gone
+        {
+            oldest.get_or_insert(pid);
+            if status.run == ExecutionState::Running {
+                state = ExecutionState::Running;
+            }
+        }
+    }
+    Ok(oldest.map(|pid| (pid, state)))
 }
 
 #[cfg(test)]

@@ -121,7 +121,8 @@ impl AgentRequest {
             Self::Hello { .. } => (Vec::new(), Vec::new()),
             Self::Apply { pods, .. } => {
                 let containers = pods.iter().flat_map(|PodRules { rules, .. }| {
-                    (rules.paused.iter()).chain(rules.stressors.iter().map(|stressor| &stressor.container))
+                    let stressed = rules.stressors.iter().map(|stressor| &stressor.container);
+                    rules.paused.iter().chain(stressed)
                 });
                 (pods.iter().map(|rules| &rules.pod).collect(), containers.collect())
             }

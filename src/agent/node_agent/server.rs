@@ -20,7 +20,7 @@ use trialnet_tasks as tasks;
 use super::access::{Access, Granted};
 use super::delays::{self, Delays};
 use super::pause::{self, Pauses};
-use super::protocol::{AgentInfo, AgentRequest, Feature, POD_LOGS, PORT, PodRules};
+use super::protocol::{AgentInfo, AgentRequest, Feature, POD_LOGS, PORT, PodRules, Rules};
 use super::stressors::{self, Stressors};
 use super::token::Claims;
 use super::{AgentArgs, mounts, nft, probes, tc};
@@ -51,8 +51,11 @@ impl Client {
 
 #[tokio::main(flavor = "current_thread")]
 pub(super) async fn run(args: &AgentArgs, port: u16) -> ExitCode {
-    let result = Box::pin(serve(args, port)).await;
-    (result.inspect_err(|error| log(error))).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    if let Err(error) = Box::pin(serve(args, port)).await {
+        log(&error);
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
 }
 
 /// Writes a line to the container's log.
@@ -97,33 +100,40 @@ async fn serve(args: &AgentArgs, port: u16) -> io::Result<()> {
 
 /// Tests which features this cluster node's kernel supports. Returns the unsupported ones, each with the reason.
 fn find_unsupported() -> BTreeMap<Feature, String> {
-    let in_netns = |what: &str, probe: fn() -> io::Result<()>| {
-        let error = pods::in_new_netns(probe).err()?;
-        Some(format!("{what} in a network namespace: {error}"))
-    };
-    let directly = |what: &str, probe: fn() -> io::Result<()>| Some(format!("{what}: {}", probe().err()?));
-    let delay =
-        in_netns("NFQUEUE", delays::probe).or_else(|| in_netns("nf_tables rules for NFQUEUE", nft::probe_queue));
-    let classes = in_netns("nf_tables packet classification", nft::probe_classes);
-    let rate_limit = classes.or_else(|| in_netns("the HTB qdisc", tc::probe));
-    let stress = directly("moving a process into a cgroup", stressors::probe);
+    let delay = try_in_netns("NFQUEUE", delays::probe)
+        .or_else(|| try_in_netns("nf_tables rules for NFQUEUE", nft::probe_queue));
+    let classes = try_in_netns("nf_tables packet classification", nft::probe_classes);
+    let rate_limit = classes.or_else(|| try_in_netns("the HTB qdisc", tc::probe));
+    let stress = describe_failure("moving a process into a cgroup", stressors::probe());
+    let loss = try_in_netns("nf_tables", nft::probe);
+    let duplicate = try_in_netns("the nf_tables `dup` statement", nft::probe_duplicate);
+    let disk = describe_failure("FUSE", crate::data::disk::open_device().map(drop));
+    let pause = describe_failure("ptrace of another process", pause::probe());
     let reasons = [
-        (Feature::Loss, in_netns("nf_tables", nft::probe)),
+        (Feature::Loss, loss),
         (Feature::Delay, delay),
-        (
-            Feature::Duplicate,
-            in_netns("the nf_tables `dup` statement", nft::probe_duplicate),
-        ),
-        (
-            Feature::Disk,
-            directly("FUSE", || crate::data::disk::open_device().map(drop)),
-        ),
+        (Feature::Duplicate, duplicate),
+        (Feature::Disk, disk),
         (Feature::RateLimit, rate_limit),
-        (Feature::Pause, directly("ptrace of another process", pause::probe)),
+        (Feature::Pause, pause),
         (Feature::Stress, stress),
     ];
-    let unsupported = |(feature, reason): (Feature, Option<String>)| Some((feature, reason?));
-    reasons.into_iter().filter_map(unsupported).collect()
+    reasons
+        .into_iter()
+        .filter_map(|(feature, reason)| Some((feature, reason?)))
+        .collect()
+}
+
+/// Runs the `probe` of a kernel `mechanism` in a new network namespace. Returns the reason if it fails.
+fn try_in_netns(mechanism: &str, probe: fn() -> io::Result<()>) -> Option<String> {
+    describe_failure(
+        &format!("{mechanism} in a network namespace"),
+        pods::in_new_netns(probe),
+    )
+}
+
+fn describe_failure(mechanism: &str, result: io::Result<()>) -> Option<String> {
+    result.err().map(|error| format!("{mechanism}: {error}"))
 }
 
 fn refusal(reason: impl Into<String>) -> InfraError {
@@ -145,16 +155,20 @@ struct Agent {
 impl Agent {
     /// Serves a client's requests, one at a time.
     async fn serve_client(self: Arc<Self>, mut connection: Connection, peer: SocketAddr) {
-        let log_refusal = |error: &InfraError| log(format_args!("refused {peer}: {error}"));
         let hello = connection.authenticate(InfraCode::AgentRefused, |hello| self.authenticate(hello));
-        if let Ok((claims, responder)) = hello.await.inspect_err(log_refusal) {
-            let mut client = Client::new(claims);
-            responder.respond(Ok(&self.info));
-            while let Some((request, responder)) = connection.next_request().await {
-                let response = self.handle(request, &mut client).await;
-                responder
-                    .respond(response.inspect_err(|error| log(format_args!("a request of {peer} failed: {error}"))));
+        match hello.await {
+            Ok((claims, responder)) => {
+                let mut client = Client::new(claims);
+                responder.respond(Ok(&self.info));
+                while let Some((request, responder)) = connection.next_request().await {
+                    let response = self.handle(request, &mut client).await;
+                    if let Err(error) = &response {
+                        log(format_args!("a request of {peer} failed: {error}"));
+                    }
+                    responder.respond(response);
+                }
             }
+            Err(error) => log(format_args!("refused {peer}: {error}")),
         }
         connection.close().await;
     }
@@ -198,11 +212,11 @@ impl Agent {
             AgentRequest::Mount { pod, path, read_only } => {
                 let agent = Arc::clone(self);
                 let failure = format!("cannot remount {} in pod {pod}", path.display());
-                let remount = move || {
+                let absent = blocking(move || {
                     let is_mounted = agent.read_only.set(&pod, &path, read_only)?;
                     Ok(if is_mounted { Vec::new() } else { vec![pod] })
-                };
-                reply(blocking(remount).await, failure)
+                });
+                reply(absent.await, failure)
             }
             AgentRequest::ControlDisk { pod, command } => {
                 let agent = Arc::clone(self);
@@ -243,17 +257,10 @@ impl Agent {
         let mut absent = Vec::new();
         for PodRules { pod, rules } in pods {
             let pids = found.get(pod.as_str()).map(Vec::as_slice).unwrap_or_default();
-            let (own_rules, delays, uid) = (rules.clone(), self.delays.clone(), pod.clone());
-            let set_packet_rules = move || {
-                let rates: Vec<u64> = own_rules.rate_limits.iter().map(|limit| limit.rate).collect();
-                // Create the classes before packets are assigned to them, and delete them afterwards.
-                if !rates.is_empty() {
-                    tc::set(&rates)?;
-                }
-                delays.set(&uid, &own_rules, lease)?;
-                if rates.is_empty() { tc::set(&[]) } else { Ok(()) }
-            };
-            match pods::in_netns_of_pids(pod, pids, set_packet_rules) {
+            let own_rules = rules.clone();
+            let delays = self.delays.clone();
+            let uid = pod.clone();
+            match pods::in_netns_of_pids(pod, pids, move || set_packet_rules(&delays, &uid, &own_rules, lease)) {
                 Ok(Some(())) => {}
                 Ok(None) => absent.push(pod.clone()),
                 // A host-network pod never has packet rules, so there is nothing to clear.
@@ -267,6 +274,17 @@ impl Agent {
         }
         Ok(absent)
     }
+}
+
+/// Sets a pod's packet rules and rate limits. The calling thread must be in the pod's network namespace.
+fn set_packet_rules(delays: &Delays, pod: &str, rules: &Rules, lease: Ms) -> io::Result<()> {
+    let rates: Vec<u64> = rules.rate_limits.iter().map(|limit| limit.rate).collect();
+    // Create the classes before packets are assigned to them, and delete them afterwards.
+    if !rates.is_empty() {
+        tc::set(&rates)?;
+    }
+    delays.set(pod, rules, lease)?;
+    if rates.is_empty() { tc::set(&[]) } else { Ok(()) }
 }
 
 /// Checks that a request concerns only the client's pods and their containers.

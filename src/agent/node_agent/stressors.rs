@@ -55,10 +55,13 @@ impl Stressors {
     pub(super) fn set(&self, pod: &str, desired: &[CpuStressor], lease: Duration) -> io::Result<()> {
         let mut all = lock(&self.0);
         all.retain(|(container, fault), stressor| {
-            let same = |wanted: &CpuStressor| {
-                wanted.container == *container && wanted.fault == *fault && wanted.cpu == stressor.cpu
-            };
-            stressor.pod != pod || desired.iter().any(same) && stressor.is_running()
+            if stressor.pod != pod {
+                return true;
+            }
+            let is_desired = desired
+                .iter()
+                .any(|wanted| wanted.container == *container && wanted.fault == *fault && wanted.cpu == stressor.cpu);
+            is_desired && stressor.is_running()
         });
         let until = Instant::now() + lease;
         for CpuStressor { container, fault, cpu } in desired {
@@ -173,22 +176,24 @@ fn parse_cgroups(text: &str) -> impl Iterator<Item = (&str, &str)> {
 /// Returns the directory under `root` of each cgroup in `text`, the content of `/proc/<pid>/cgroup`.
 fn cgroup_dirs(text: &str, root: &Path) -> Vec<PathBuf> {
     let only_one = parse_cgroups(text).count() == 1;
-    let dir = |(controllers, path): (&str, &str)| {
+    let mut dirs = Vec::new();
+    for (controllers, path) in parse_cgroups(text) {
         let hierarchy = match controllers {
             "" if only_one => "",
             "" => "unified",
             some => some.trim_prefix("name="),
         };
-        root.join(hierarchy).join(path.trim_start_matches('/'))
-    };
-    parse_cgroups(text).map(dir).collect()
+        dirs.push(root.join(hierarchy).join(path.trim_start_matches('/')));
+    }
+    dirs
 }
 
 /// Returns the path of the cgroup that has the CPU controller.
 fn cpu_cgroup(text: &str) -> Option<&str> {
-    let of = |is: fn(&str) -> bool| parse_cgroups(text).find(|(controllers, _)| is(controllers));
-    let shares = of(|controllers| controllers.split(',').any(|name| name == "cpu")).or_else(|| of(str::is_empty));
-    shares.map(|(_, path)| path)
+    let v1 = parse_cgroups(text).find(|(controllers, _)| controllers.split(',').any(|name| name == "cpu"));
+    // The line of cgroup v2 lists no controllers.
+    let (_, path) = v1.or_else(|| parse_cgroups(text).find(|(controllers, _)| controllers.is_empty()))?;
+    Some(path)
 }
 
 /// Checks that this process may join cgroups, by rejoining its own.

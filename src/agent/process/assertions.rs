@@ -51,22 +51,28 @@ impl AssertionPipe {
         let mut reader = BufReader::new(pipe.as_file().try_clone()?);
         let is_closing = Arc::new(AtomicBool::new(false));
         let closing = Arc::clone(&is_closing);
-        let read = move || {
-            let mut line = Vec::new();
-            while reader.read_until(b'\n', &mut line).is_ok() {
-                if let Some(last) = line.strip_suffix(END).filter(|_| closing.load(Ordering::SeqCst)) {
-                    // A killed process may leave half a line.
-                    return (to_log_lines(last).filter(|text| !text.starts_with(INVALID))).for_each(on_line);
+        let thread = std::thread::Builder::new()
+            .name("assertions".to_owned())
+            .spawn(move || {
+                let mut line = Vec::new();
+                while reader.read_until(b'\n', &mut line).is_ok() {
+                    if let Some(last) = line.strip_suffix(END)
+                        && closing.load(Ordering::SeqCst)
+                    {
+                        // A killed process may leave half a line.
+                        to_log_lines(last)
+                            .filter(|text| !text.starts_with(INVALID))
+                            .for_each(on_line);
+                        return;
+                    }
+                    to_log_lines(&line).for_each(&mut on_line);
+                    line.clear();
                 }
-                to_log_lines(&line).for_each(&mut on_line);
-                line.clear();
-            }
-            on_line(format!("{INVALID}the pipe could not be read"));
-        };
-        let thread = Some(std::thread::Builder::new().name("assertions".to_owned()).spawn(read)?);
+                on_line(format!("{INVALID}the pipe could not be read"));
+            })?;
         Ok(Self {
             pipe,
-            thread,
+            thread: Some(thread),
             is_closing,
         })
     }

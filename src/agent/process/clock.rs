@@ -110,12 +110,13 @@ impl Vdso {
         {
             return Err(io::Error::other("this kernel's vDSO has no room for the patch"));
         }
-        let jump = |(name, replacement): (&str, usize)| {
-            let symbol = elf.dynamic_symbols().find(|symbol| symbol.name() == Ok(name));
-            let symbol = symbol.ok_or_else(|| io::Error::other(format!("the vDSO has no function {name}")))?;
-            Ok((symbol.address() as usize, patch + replacement))
-        };
-        let jumps = FUNCTIONS.into_iter().map(jump).collect::<io::Result<_>>()?;
+        let mut jumps = Vec::new();
+        for (name, replacement) in FUNCTIONS {
+            let Some(symbol) = elf.dynamic_symbols().find(|symbol| symbol.name() == Ok(name)) else {
+                return Err(io::Error::other(format!("the vDSO has no function {name}")));
+            };
+            jumps.push((symbol.address() as usize, patch + replacement));
+        }
         Ok(Self { image, jumps })
     }
 
@@ -131,7 +132,10 @@ impl Vdso {
             &CODE.concat(),
         ]
         .concat();
-        for &(from, to) in self.jumps.iter().filter(|_| skew != ClockSkew::default()) {
+        if skew == ClockSkew::default() {
+            return image;
+        }
+        for &(from, to) in &self.jumps {
             image[from] = JUMP;
             image[from + 1..from + JUMP_SIZE].copy_from_slice(&((to - from - JUMP_SIZE) as u32).to_le_bytes());
         }
@@ -159,19 +163,24 @@ fn parse_elf(bytes: &[u8]) -> io::Result<ElfFile64<'_, Endianness>> {
 pub(crate) fn check_program(pid: u32) -> io::Result<()> {
     let binary = object::ReadCache::new(File::open(format!("/proc/{pid}/exe"))?);
     let elf = ElfFile64::<Endianness, _>::parse(&binary).map_err(io::Error::other)?;
-    let is_dynamic =
-        (elf.elf_program_headers().iter()).any(|header| header.p_type(elf.endian()) == object::elf::PT_INTERP);
+    let headers = elf.elf_program_headers();
+    let is_dynamic = headers
+        .iter()
+        .any(|header| header.p_type(elf.endian()) == object::elf::PT_INTERP);
     // Go always uses the vDSO, and its binaries are too large to search.
     if is_dynamic || elf.section_by_name(".go.buildinfo").is_some() {
         return Ok(());
     }
-    let names_vdso = |data: &[u8]| memchr::memmem::find(data, b"__vdso_").is_some();
-    match elf.segments().any(|segment| segment.data().is_ok_and(names_vdso)) {
-        true => Ok(()),
-        false => Err(io::Error::other(
-            "its static binary does not read the time through the vDSO",
-        )),
+    for segment in elf.segments() {
+        if let Ok(data) = segment.data()
+            && memchr::memmem::find(data, b"__vdso_").is_some()
+        {
+            return Ok(());
+        }
     }
+    Err(io::Error::other(
+        "its static binary does not read the time through the vDSO",
+    ))
 }
 
 /// Gives process `pid` this skew, unless it has it. Stops the process meanwhile, and resumes it unless it `is_paused`.
@@ -203,8 +212,9 @@ pub(crate) fn set_skew(pid: u32, skew: ClockSkew, is_paused: bool) -> io::Result
         return Ok(());
     }
     let written = stop_outside(pid, |address| vdso.is_critical(address.wrapping_sub(start) as usize)).and_then(|()| {
-        let refused = |error| io::Error::other(format!("the kernel refuses writes to /proc/{pid}/mem: {error}"));
-        memory.write_all_at(&desired, start).map_err(refused)
+        memory
+            .write_all_at(&desired, start)
+            .map_err(|error| io::Error::other(format!("the kernel refuses writes to /proc/{pid}/mem: {error}")))
     });
     if !is_paused {
         process_table::signal(pid, Signal::SIGCONT);
@@ -222,7 +232,8 @@ pub fn try_on_child(command: &mut Command) -> Result<(), InfraError> {
         .spawn()
         .context(InfraCode::StartFailed, "cannot start a process")?;
     // `spawn` can return before the kernel has mapped the vDSO. The arguments appear after that.
-    let (arguments, deadline) = (format!("/proc/{}/cmdline", child.id()), Instant::now() + STOP_TIMEOUT);
+    let arguments = format!("/proc/{}/cmdline", child.id());
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while std::fs::read(&arguments).is_ok_and(|bytes| bytes.is_empty()) && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -239,16 +250,8 @@ fn stop_outside(pid: u32, is_critical: impl Fn(u64) -> bool) -> io::Result<()> {
     while Instant::now() < deadline {
         process_table::signal(pid, Signal::SIGSTOP);
         if process_table::are_threads_stopped(pid) {
-            // For a stopped thread, the last field is its instruction pointer (proc_pid_syscall(5)).
-            let address = |thread: std::fs::DirEntry| {
-                let state = std::fs::read_to_string(thread.path().join("syscall")).ok()?;
-                u64::from_str_radix(state.trim().rsplit_once("0x")?.1, 16).ok()
-            };
-            if !std::fs::read_dir(format!("/proc/{pid}/task"))?
-                .flatten()
-                .filter_map(address)
-                .any(&is_critical)
-            {
+            let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+            if !threads.filter_map(read_instruction_pointer).any(&is_critical) {
                 return Ok(());
             }
             process_table::signal(pid, Signal::SIGCONT);
@@ -256,6 +259,13 @@ fn stop_outside(pid: u32, is_critical: impl Fn(u64) -> bool) -> io::Result<()> {
         std::thread::sleep(Duration::from_millis(1));
     }
     Err(io::Error::other("the process did not stop"))
+}
+
+/// Returns the instruction pointer of a stopped thread, given its entry in `/proc/PID/task`.
+fn read_instruction_pointer(thread: std::fs::DirEntry) -> Option<u64> {
+    // It is the last field (proc_pid_syscall(5)).
+    let state = std::fs::read_to_string(thread.path().join("syscall")).ok()?;
+    u64::from_str_radix(state.trim().rsplit_once("0x")?.1, 16).ok()
 }
 
 #[cfg(all(test, target_arch = "x86_64"))]

@@ -66,9 +66,12 @@ impl CpuWaitMeter {
 
 /// Whether a thread has a lower priority than the leader of its process group, so that it waits by the node's choice.
 fn is_deprioritized((group, directory): &(u32, PathBuf)) -> bool {
-    let read_nice = |path: PathBuf| parse_nice(&std::fs::read_to_string(path).ok()?);
     let leader = read_nice(format!("/proc/{group}/stat").into());
     leader.is_some() && read_nice(directory.join("stat")) > leader
+}
+
+fn read_nice(stat: PathBuf) -> Option<i32> {
+    parse_nice(&std::fs::read_to_string(stat).ok()?)
 }
 
 /// Returns field 19 of a `stat` file (`proc_pid_stat(5)`). Field 2 is a name in parentheses, which may have spaces.

@@ -36,7 +36,8 @@ impl Container<'_> {
     fn follow(&self, command: &[String], depth: usize) -> Option<PathBuf> {
         let mut has_launcher = false;
         for (index, word) in command.iter().enumerate() {
-            let (word, args) = (self.expand(word), &command[index + 1..]);
+            let word = self.expand(word);
+            let args = &command[index + 1..];
             let name = word.rsplit('/').next().unwrap_or_default();
             if is_listed(SHELLS, name)
                 && let [option, script, args @ ..] = args
@@ -76,10 +77,12 @@ impl Container<'_> {
             return None;
         }
         let all = split_commands(script);
-        let is_args = |word: &String| matches!(word.as_str(), "$@" | "${@}" | "$*");
         let mut commands: Vec<_> = all.iter().filter(|words| words[0] == "exec").collect();
         if commands.is_empty() {
-            commands.extend(all.iter().filter(|words| words.iter().any(is_args)));
+            commands.extend(
+                all.iter()
+                    .filter(|words| words.iter().any(|word| is_all_arguments(word))),
+            );
         }
         if commands.is_empty() {
             commands.extend(all.last());
@@ -88,15 +91,20 @@ impl Container<'_> {
         for words in commands {
             let mut command = Vec::new();
             for word in words {
-                command.extend_from_slice(if is_args(word) {
-                    args
+                if is_all_arguments(word) {
+                    command.extend_from_slice(args);
                 } else {
-                    std::slice::from_ref(word)
-                });
+                    command.push(word.clone());
+                }
             }
             programs.extend(self.follow(&command, depth + 1));
         }
-        programs.pop_first().filter(|_| programs.is_empty())
+        // If the script can run different programs, none of them is known to be the node.
+        if programs.len() == 1 {
+            programs.pop_first()
+        } else {
+            None
+        }
     }
 
     /// Returns the value of a word that is `$NAME` or `${NAME}`, and any other word unchanged.
@@ -108,6 +116,11 @@ impl Container<'_> {
 
 fn is_listed(list: &str, name: &str) -> bool {
     list.split(' ').any(|listed| listed == name)
+}
+
+/// Whether a shell expands `word` to all arguments of its script.
+fn is_all_arguments(word: &str) -> bool {
+    matches!(word, "$@" | "${@}" | "$*")
 }
 
 /// Returns the text of the file at `path`; `None` unless its `#!` line names a shell.
@@ -128,8 +141,8 @@ fn split_commands(script: &str) -> Vec<Vec<String>> {
     for line in script.lines().filter(|line| !line.trim_start().starts_with('#')) {
         for command in line.split(';') {
             let words = command.split_whitespace().map(|word| word.replace(['"', '\''], ""));
-            let is_syntax = |word: &String| is_listed("then else do fi done esac", word) || word.ends_with(')');
-            commands.push(words.skip_while(is_syntax).collect::<Vec<_>>());
+            let words = words.skip_while(|word| is_listed("then else do fi done esac", word) || word.ends_with(')'));
+            commands.push(words.collect::<Vec<_>>());
         }
     }
     commands.retain(|words| !words.is_empty());

@@ -14,6 +14,7 @@ use std::process::Command;
 
 use nix::unistd::{AccessFlags, access, getuid};
 use serde::{Deserialize, Serialize};
+use trialnet_host::binary::is_executable;
 use trialnet_template::Variables;
 
 use super::entry_point::Container;
@@ -61,7 +62,8 @@ pub(crate) fn inherit_hidden(command: &mut Command) {
 /// setting the command's own variables, or the matching ones are removed as well.
 pub(crate) fn unset_inherited(command: &mut Command, prefixes: &[String]) {
     for (name, _) in std::env::vars_os() {
-        if (prefixes.iter()).any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes())) {
+        let bytes = name.as_encoded_bytes();
+        if prefixes.iter().any(|prefix| bytes.starts_with(prefix.as_bytes())) {
             command.env_remove(name);
         }
     }
@@ -107,32 +109,36 @@ pub(crate) fn find_binary(
         commands = &program_search.commands;
     }
     let found = names.iter().find_map(|name| find(name));
-    let found = found.or_else(|| commands.iter().find_map(|command| container.find_program(command)));
-    found.ok_or_else(|| {
-        let first_words = commands.iter().filter_map(|command| command.first());
-        let mut tried = names.iter().chain(first_words);
-        let denied = tried.find_map(|name| search(name.as_ref(), &path, &working_dir).err()?);
-        let places = match binary.components().count() {
-            1 => "on the image's PATH, in its working directory or in /",
-            _ => "in the image",
-        };
-        let names = if names.is_empty() {
-            binary.display().to_string()
-        } else {
-            names.join("` or `")
-        };
-        let mut reason =
-            format!("there is no executable `{names}` {places}; set `program` in {table} to the binary's name or path");
-        if let Some((path, owner)) = denied {
-            let help = match owner {
-                0 => "rebuild the image so that all users may access it, since pods never run as root".to_owned(),
-                _ => format!("set `user = {owner}` in the scenario's table for this version"),
-            };
-            let (user, path) = (getuid(), path.display());
-            reason = format!("{reason}. User {user} may not access {path}; if the binary is there, {help}");
-        }
-        reason
-    })
+    if let Some(found) = found.or_else(|| commands.iter().find_map(|command| container.find_program(command))) {
+        return Ok(found);
+    }
+
+    let first_words = commands.iter().filter_map(|command| command.first());
+    let mut tried = names.iter().chain(first_words);
+    let denied = tried.find_map(|name| search(name.as_ref(), &path, &working_dir).err()?);
+    let places = match binary.components().count() {
+        1 => "on the image's PATH, in its working directory or in /",
+        _ => "in the image",
+    };
+    let names = if names.is_empty() {
+        binary.display().to_string()
+    } else {
+        names.join("` or `")
+    };
+    let reason =
+        format!("there is no executable `{names}` {places}; set `program` in {table} to the binary's name or path");
+    let Some((path, owner)) = denied else {
+        return Err(reason);
+    };
+    let help = match owner {
+        0 => "rebuild the image so that all users may access it, since pods never run as root".to_owned(),
+        _ => format!("set `user = {owner}` in the scenario's table for this version"),
+    };
+    let user = getuid();
+    let path = path.display();
+    Err(format!(
+        "{reason}. User {user} may not access {path}; if the binary is there, {help}"
+    ))
 }
 
 /// Finds the executable `binary`. A name without a slash is searched in `path`, then in `working_dir` and `/`. The
@@ -144,16 +150,19 @@ fn search(binary: &Path, path: &std::ffi::OsStr, working_dir: &Path) -> Result<P
         directories.push("/".into());
     }
     let candidates: Vec<PathBuf> = directories.iter().map(|dir| dir.join(binary)).collect();
-    let executable = |path: &Path| access(path, AccessFlags::X_OK).is_ok();
-    if let Some(found) = candidates.iter().find(|path| path.is_file() && executable(path)) {
+    if let Some(found) = candidates.iter().find(|path| is_executable(path)) {
         return Ok(found.clone());
     }
-    let mut steps = candidates.iter().flat_map(|path| path.ancestors());
-    Err(steps.find_map(|path| {
-        let metadata = path.metadata().ok()?;
-        let owner_may = metadata.mode() & 0o100 != 0;
-        (owner_may && !executable(path)).then(|| (path.to_owned(), metadata.uid()))
-    }))
+    for path in candidates.iter().flat_map(|path| path.ancestors()) {
+        // The owner may execute or enter the path, but this user may not.
+        if let Ok(metadata) = path.metadata()
+            && metadata.mode() & 0o100 != 0
+            && access(path, AccessFlags::X_OK).is_err()
+        {
+            return Err(Some((path.to_owned(), metadata.uid())));
+        }
+    }
+    Err(None)
 }
 
 #[cfg(test)]

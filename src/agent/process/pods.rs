@@ -22,12 +22,16 @@ pub(crate) fn processes<'a>(uids: &[&'a str]) -> io::Result<BTreeMap<&'a str, Ve
 /// Lists all processes with their cgroups, except the node agent's descendants, which may have joined a pod's cgroups.
 fn other_processes() -> io::Result<Vec<(u32, String)>> {
     let own = process_table::descendants(std::process::id());
-    let process = |entry: fs::DirEntry| {
-        let pid = entry.file_name().to_str()?.parse().ok()?;
-        let groups = fs::read_to_string(entry.path().join("cgroup")).ok()?;
-        (!own.contains(&pid)).then_some((pid, groups))
-    };
-    Ok(fs::read_dir("/proc")?.flatten().filter_map(process).collect())
+    let mut processes = Vec::new();
+    for entry in fs::read_dir("/proc")?.flatten() {
+        if let Some(Ok(pid)) = entry.file_name().to_str().map(str::parse)
+            && !own.contains(&pid)
+            && let Ok(groups) = fs::read_to_string(entry.path().join("cgroup"))
+        {
+            processes.push((pid, groups));
+        }
+    }
+    Ok(processes)
 }
 
 /// Returns the name of a pod's cgroup under the cgroupfs driver and under the systemd driver.
@@ -38,8 +42,9 @@ fn cgroup_names(uid: &str) -> [String; 2] {
 /// Returns whether a line of `groups`, the content of `/proc/PID/cgroup`, contains `name`. Ignores the cgroup of
 /// conmon, CRI-O's container monitor, which is named after the container but runs outside it.
 fn cgroups_contain(groups: &str, name: &str) -> bool {
-    let matches = |group: &str| group.contains(name) && !group.contains("conmon-");
-    groups.lines().any(matches)
+    groups
+        .lines()
+        .any(|group| group.contains(name) && !group.contains("conmon-"))
 }
 
 /// Returns whether `groups`, the content of `/proc/PID/cgroup`, has a cgroup of the pod with this UID.
@@ -68,8 +73,9 @@ pub(crate) fn in_netns_of_pids<T: Send + 'static>(
         if !is_in_pod(uid, &process) {
             continue;
         }
-        let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
-        if network(&process).is_some_and(|own| network(Path::new("/proc/1")) == Some(own)) {
+        if let Ok(own) = fs::read_link(process.join("ns/net"))
+            && fs::read_link("/proc/1/ns/net").is_ok_and(|host| host == own)
+        {
             let reason =
                 format!("pod {uid} uses the host network, so a packet rule would affect the whole cluster node");
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
@@ -122,8 +128,13 @@ pub(crate) fn find_foreign_container(uids: &BTreeSet<String>, containers: &[Stri
 fn is_foreign(container: &str, uids: &BTreeSet<String>, processes: &[String]) -> bool {
     // IDs are matched as substrings of cgroup paths, so any other text could select the processes of many pods.
     let is_id = container.len() >= MIN_ID_LEN && container.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_allowed = |cgroups: &String| uids.iter().any(|uid| has_pod_cgroup(cgroups, uid));
-    !is_id || (processes.iter()).any(|cgroups| cgroups_contain(cgroups, container) && !is_allowed(cgroups))
+    if !is_id {
+        return true;
+    }
+    processes
+        .iter()
+        .filter(|cgroups| cgroups_contain(cgroups, container))
+        .any(|cgroups| !uids.iter().any(|uid| has_pod_cgroup(cgroups, uid)))
 }
 
 /// The minimum length of a container ID. A full ID has 64 hex digits, and a short prefix could be ambiguous.

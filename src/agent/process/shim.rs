@@ -65,46 +65,45 @@ pub fn run(ShimArgs { supervisor, command }: ShimArgs) -> ExitCode {
     let Some((binary, args)) = command.split_first() else {
         return fail(CANNOT_RUN, "the command line names no binary to run");
     };
-    let error = match is_for_another_platform(binary) {
-        true => exec_without_shell(&command),
-        false => {
-            let mut command = Command::new(binary);
-            launch::inherit_hidden(&mut command);
-            command.args(args).exec()
-        }
+    let error = if is_for_another_platform(binary) {
+        let Err(error) = exec_without_shell(&command);
+        error
+    } else {
+        let mut command = Command::new(binary);
+        launch::inherit_hidden(&mut command);
+        command.args(args).exec()
     };
     fail(CANNOT_RUN, &format!("cannot run {}: {error}", binary.display()))
 }
 
 /// Whether `binary` is no script, and differs from trialnet's own executable in its ELF signature or machine type.
 fn is_for_another_platform(binary: &OsStr) -> bool {
-    let read_header = |path: &OsStr| {
-        let mut header = [0; 20];
-        File::open(path).ok()?.read_exact(&mut header).ok().map(|()| header)
-    };
     match (read_header(binary), read_header("/proc/self/exe".as_ref())) {
         (Some(header), Some(own)) => header.contains(&0) && (header[..4] != own[..4] || header[18..] != own[18..]),
         _ => false,
     }
 }
 
+/// Returns the start of an ELF header, up to the machine type.
+fn read_header(path: &OsStr) -> Option<[u8; 20]> {
+    let mut header = [0; 20];
+    File::open(path).ok()?.read_exact(&mut header).ok()?;
+    Some(header)
+}
+
 /// Executes `command`, which an emulator may still run. Unlike [`Command`], this does not hand a file that the kernel
 /// rejects to the shell, whose syntax error would look like a crash of the node.
-fn exec_without_shell(command: &[OsString]) -> std::io::Error {
-    let execute = || {
-        let words = command.iter().map(|word| CString::new(word.as_encoded_bytes()));
-        let words: Vec<_> = words.collect::<Result<_, _>>()?;
-        let mut env = Vec::new();
-        for (name, value) in std::env::vars_os() {
-            let name = launch::reveal(&name).unwrap_or(name);
-            env.push(CString::new(
-                [name.as_encoded_bytes(), b"=", value.as_encoded_bytes()].concat(),
-            )?);
-        }
-        nix::unistd::execve(&words[0], &words, &env).map_err(std::io::Error::from)
-    };
-    let Err(error) = execute();
-    error
+fn exec_without_shell(command: &[OsString]) -> std::io::Result<!> {
+    let words = command.iter().map(|word| CString::new(word.as_encoded_bytes()));
+    let words: Vec<_> = words.collect::<Result<_, _>>()?;
+    let mut env = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        let name = launch::reveal(&name).unwrap_or(name);
+        env.push(CString::new(
+            [name.as_encoded_bytes(), b"=", value.as_encoded_bytes()].concat(),
+        )?);
+    }
+    nix::unistd::execve(&words[0], &words, &env).map_err(std::io::Error::from)
 }
 
 /// Returns the parent's PID according to `/proc`. Unlike `getppid`, this also works if the parent is in an outer PID
@@ -126,10 +125,10 @@ fn join_disk_server(server: u32) -> std::io::Result<()> {
     use nix::unistd::getuid;
 
     let directory = std::env::current_dir()?;
-    let open = |kind: &str| fs_err::File::open(format!("/proc/{server}/ns/{kind}")).map(fs_err::File::into_file);
-    let mounts = open("mnt")?;
+    let mounts = fs_err::File::open(format!("/proc/{server}/ns/mnt"))?.into_file();
     if !getuid().is_root() {
-        setns(open("user")?, CloneFlags::CLONE_NEWUSER)?;
+        let users = fs_err::File::open(format!("/proc/{server}/ns/user"))?.into_file();
+        setns(users, CloneFlags::CLONE_NEWUSER)?;
     }
     setns(mounts, CloneFlags::CLONE_NEWNS)?;
     std::env::set_current_dir(directory)

@@ -18,9 +18,11 @@ const TICK: u64 = 10;
 pub(crate) async fn measure(id: ProcessId) -> Option<StressUsage> {
     let process = Process::new(id.pid.try_into().ok()?).ok()?;
     let start = Instant::now();
-    let (busy, before) = (runnable_threads(&process), ticks(&process)?);
+    let busy = runnable_threads(&process);
+    let before = ticks(&process)?;
     tokio::time::sleep(SAMPLE_WINDOW).await;
-    let (busy, after) = (busy.min(runnable_threads(&process)), ticks(&process)?);
+    let busy = busy.min(runnable_threads(&process));
+    let after = ticks(&process)?;
     let took = start.elapsed();
     let memory = anonymous_memory(&process)?;
     let full = disk_usage_percent(Path::new(&format!("/proc/{}/cwd", id.pid)));

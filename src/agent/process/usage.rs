@@ -31,26 +31,23 @@ impl UsageMeter {
     }
 
     fn update(&mut self, now: Instant, groups: Groups) -> BTreeMap<u32, ProcessUsage> {
-        let millicores = |group: u32, totals: &Totals| {
-            let (then, before) = self.last.as_ref()?;
-            let used = totals.cpu_time.saturating_sub(before.get(&group)?.cpu_time);
-            (used.as_micros() * 1000)
-                .checked_div((now - *then).as_micros())?
-                .try_into()
-                .ok()
-        };
-        let usage = |(&group, totals): (&u32, &Totals)| {
-            let (millicores, memory) = (millicores(group, totals), totals.memory);
-            (group, ProcessUsage { millicores, memory })
-        };
+        let mut measured = BTreeMap::new();
         // A zombie has no memory.
-        let measured = groups
-            .iter()
-            .filter(|(_, totals)| totals.memory > 0)
-            .map(usage)
-            .collect();
+        for (&group, totals) in groups.iter().filter(|(_, totals)| totals.memory > 0) {
+            let millicores = self.millicores(group, totals, now);
+            let memory = totals.memory;
+            measured.insert(group, ProcessUsage { millicores, memory });
+        }
         self.last = Some((now, groups));
         measured
+    }
+
+    /// Returns the mean CPU usage of a group since the last measurement; `None` if that did not include the group.
+    fn millicores(&self, group: u32, totals: &Totals, now: Instant) -> Option<u64> {
+        let (then, before) = self.last.as_ref()?;
+        let used = totals.cpu_time.saturating_sub(before.get(&group)?.cpu_time);
+        let millicores = (used.as_micros() * 1000).checked_div((now - *then).as_micros())?;
+        millicores.try_into().ok()
     }
 }
 
@@ -91,15 +88,8 @@ fn read_totals(groups: &[u32]) -> Groups {
 /// Adds up lines with a process group ID, the resident memory in KiB, and the CPU time as `[HOURS:]MINUTES:SECONDS`.
 #[cfg(any(test, not(target_os = "linux")))]
 fn parse_ps(output: &str, groups: &[u32]) -> Groups {
-    let parse = |line: &str| {
-        let mut fields = line.split_whitespace();
-        let (group, kibibytes): (u32, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        let mut parts = fields.next()?.split(':');
-        let seconds = parts.try_fold(0.0, |sum, part| Some(sum * 60.0 + part.parse::<f64>().ok()?))?;
-        Some((group, kibibytes * 1024, Duration::try_from_secs_f64(seconds).ok()?))
-    };
     let mut all = Groups::new();
-    for (group, memory, cpu_time) in output.lines().filter_map(parse) {
+    for (group, memory, cpu_time) in output.lines().filter_map(parse_ps_line) {
         if groups.contains(&group) {
             let totals = all.entry(group).or_default();
             totals.cpu_time += cpu_time;
@@ -107,6 +97,17 @@ fn parse_ps(output: &str, groups: &[u32]) -> Groups {
         }
     }
     all
+}
+
+/// Returns the process group ID, the memory in bytes, and the CPU time.
+#[cfg(any(test, not(target_os = "linux")))]
+fn parse_ps_line(line: &str) -> Option<(u32, u64, Duration)> {
+    let mut fields = line.split_whitespace();
+    let group = fields.next()?.parse().ok()?;
+    let kibibytes: u64 = fields.next()?.parse().ok()?;
+    let mut parts = fields.next()?.split(':');
+    let seconds = parts.try_fold(0.0, |sum, part| Some(sum * 60.0 + part.parse::<f64>().ok()?))?;
+    Some((group, kibibytes * 1024, Duration::try_from_secs_f64(seconds).ok()?))
 }
 
 #[cfg(test)]

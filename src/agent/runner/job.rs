@@ -21,12 +21,10 @@ impl Task {
     #[must_use]
     pub fn from_job(job: &Job, binary: &Path, directory: &Path) -> Self {
         let (table, unset_env) = job.program.launch_settings();
-        let file = |file: &File| {
-            (
-                file.path.to_string_lossy().into_owned(),
-                file.content.inline_bytes().to_vec(),
-            )
-        };
+        let mut files = BTreeMap::new();
+        for File { path, content, .. } in &job.files {
+            files.insert(path.to_string_lossy().into_owned(), content.inline_bytes().to_vec());
+        }
         Self {
             commands: job.commands.clone(),
             binary: binary.to_owned(),
@@ -35,7 +33,7 @@ impl Task {
             env: job.env.clone(),
             unset_env: unset_env.to_vec(),
             directory: directory.to_owned(),
-            files: job.files.iter().map(file).collect(),
+            files,
             outputs: job.outputs.clone(),
             timeout: job.timeout,
         }
@@ -55,19 +53,18 @@ impl TaskOutput {
         let Self { last, command, .. } = output;
         let code = match last.exit {
             Exit::Code(0) => {
-                let (stdout, stderr, files) = (last.stdout.into(), last.stderr.into(), output.files);
-                let log = output.log;
                 return Ok(JobOutput {
-                    stdout,
-                    stderr,
-                    log,
-                    files,
+                    stdout: last.stdout.into(),
+                    stderr: last.stderr.into(),
+                    log: output.log,
+                    files: output.files,
                 });
             }
             Exit::TimedOut => InfraCode::JobTimeout,
             Exit::Code(_) | Exit::Signal => InfraCode::JobFailed,
         };
-        let (exit, cause) = (last.exit.describe(job.timeout), last.explain());
+        let exit = last.exit.describe(job.timeout);
+        let cause = last.explain();
         let key = if code == InfraCode::JobTimeout {
             " (`timeouts.start`, or the job's `timeout`)"
         } else {
@@ -88,16 +85,18 @@ pub(super) fn write_files(task: &Task) -> io::Result<()> {
 /// Reads the files that match the task's `outputs`, or are in a directory that matches. A pattern with wildcards may
 /// match nothing, but a plain path must exist.
 pub(super) fn read_outputs(task: &Task) -> io::Result<BTreeMap<String, Vec<u8>>> {
-    let (mut found, mut size) = (BTreeMap::new(), 0);
+    let mut found = BTreeMap::new();
+    let mut size = 0;
     let root = glob::Pattern::escape(&task.directory.to_string_lossy());
     for pattern in &task.outputs {
         let directory = ConfinedDir::create(&task.directory)?;
         if !directory.exists(pattern)? && !pattern.contains(['*', '?', '[']) {
             return Err(io::Error::other(format!("the commands did not create {pattern}")));
         }
-        let expand = |suffix| glob::glob(&format!("{root}/{}{suffix}", pattern.trim_end_matches('/')));
-        let (direct, nested) = (expand(""), expand("/**/*"));
-        for path in direct.map_err(io::Error::other)?.chain(nested.into_iter().flatten()) {
+        let absolute = format!("{root}/{}", pattern.trim_end_matches('/'));
+        let direct = glob::glob(&absolute).map_err(io::Error::other)?;
+        let nested = glob::glob(&format!("{absolute}/**/*"));
+        for path in direct.chain(nested.into_iter().flatten()) {
             let path = path.map_err(io::Error::other)?;
             let Ok(relative) = path.strip_prefix(&task.directory) else {
                 continue;

@@ -88,12 +88,12 @@ async fn run_and_serve(mut spec: JobSpec) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_dumpable(false)?;
     let digest = spec.token_digest;
-    let check = move |request: JobRequest| {
+    let mut server = Server::on_loopback(spec.port, move |request: JobRequest| {
         let JobRequest::ReadResult { token } = &request;
         check_token(token, &digest)?;
         Ok(request)
-    };
-    let mut server = Server::on_loopback(spec.port, check).await?;
+    })
+    .await?;
 
     let result = run_task(&spec.task).await;
     while let Some((JobRequest::ReadResult { .. }, responder)) = server.next_request().await {

@@ -43,9 +43,10 @@ impl Children {
         let mut assertions = None;
         if AssertionPipe::is_wanted_by(command) {
             let mut log = File::from(log.try_clone()?);
-            // A full disk is reported by the check of the host.
-            let copy = move |line: String| drop(log.write_all((line + "\n").as_bytes()));
-            assertions = Some(AssertionPipe::open(command, dir, copy)?);
+            assertions = Some(AssertionPipe::open(command, dir, move |line| {
+                // A full disk is reported by the check of the host.
+                drop(log.write_all((line + "\n").as_bytes()));
+            })?);
         }
         let pid = command.stdout(log.try_clone()?).stderr(log).spawn()?.id();
         self.leaders.insert(pid);
@@ -76,14 +77,13 @@ impl Children {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, Some(code), None),
                 Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, None, Some(signal as i32)),
                 // A signal that `nix` does not know has killed a child, whose PID is lost. It may be a component.
-                Err(Errno::EINVAL) => match self
-                    .leaders
-                    .iter()
-                    .find(|pid| process_table::process_status(**pid).is_none())
-                {
-                    Some(pid) => return Some((*pid, Exit::default())),
-                    None => continue,
-                },
+                Err(Errno::EINVAL) => {
+                    let mut leaders = self.leaders.iter();
+                    if let Some(&pid) = leaders.find(|pid| process_table::process_status(**pid).is_none()) {
+                        return Some((pid, Exit::default()));
+                    }
+                    continue;
+                }
                 Ok(WaitStatus::StillAlive) => return None,
                 Ok(_) | Err(Errno::EINTR) => continue,
                 Err(_) => return None,

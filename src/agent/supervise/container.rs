@@ -137,9 +137,11 @@ async fn serve(spec: Spec, proxies: Handle) -> io::Result<u8> {
     let mut quit = signal(SignalKind::quit())?;
     let _ignored = signal(SignalKind::hangup())?;
     let mut server = listen(&spec).await?;
-    let tunnels = proxies.spawn(TcpListener::bind(("127.0.0.1", spec.tunnel))).await?;
-    let cannot_listen = |error| io::Error::other(format!("cannot listen on 127.0.0.1:{}: {error}", spec.tunnel));
-    proxies.spawn(tunnel::serve(tunnels.map_err(cannot_listen)?));
+    let tunnels = proxies
+        .spawn(TcpListener::bind(("127.0.0.1", spec.tunnel)))
+        .await?
+        .map_err(|error| io::Error::other(format!("cannot listen on 127.0.0.1:{}: {error}", spec.tunnel)))?;
+    proxies.spawn(tunnel::serve(tunnels));
     let mut supervisor = ContainerSupervisor::start(spec, proxies)?;
     let code = loop {
         if let Some(code) = supervisor.exit_code() {
@@ -163,15 +165,15 @@ async fn serve(spec: Spec, proxies: Handle) -> io::Result<u8> {
 /// Listens on the control port for clients that have the run's token.
 async fn listen(spec: &Spec) -> io::Result<Server<SupervisorRequest>> {
     let digest = spec.token_digest.clone();
-    let check = move |request| {
+    Server::on_loopback(spec.control, move |request| {
         let SupervisorRequest::Hello { token, .. } = &request else {
             let reason = "the client did not send a token in its first request";
             return Err(InfraError::new(InfraCode::SupervisorRefused, reason));
         };
         check_token(token, &digest)?;
         Ok(request)
-    };
-    Server::on_loopback(spec.control, check).await
+    })
+    .await
 }
 
 /// The exit code that the supervisor uses once the node's process has exited.
@@ -241,11 +243,8 @@ impl ContainerSupervisor {
             SupervisorRequest::Renew => {
                 core.renew_lease();
                 let groups: Vec<_> = self.node().groups().collect();
-                return responder.respond(Ok(self
-                    .cpu_wait
-                    .find_starved(&groups)
-                    .into_values()
-                    .max_by_key(|wait| wait.waited)));
+                let starved = self.cpu_wait.find_starved(&groups);
+                return responder.respond(Ok(starved.into_values().max_by_key(|wait| wait.waited)));
             }
             SupervisorRequest::MeasureProcesses => {
                 let groups: Vec<_> = self.node().groups().collect();
@@ -254,11 +253,11 @@ impl ContainerSupervisor {
             SupervisorRequest::MeasureData => {
                 let volumes = core.platform.spec.volumes.clone();
                 // A disk fault can block this thread. Unlike a blocking task, it does not delay the supervisor's exit.
-                let measure = move || {
+                let spawned = std::thread::Builder::new().spawn(move || {
                     responder.respond(data::measure_size(&volumes).context(InfraCode::Io, "cannot measure the data"));
-                };
+                });
                 // Without a thread, the request times out.
-                return drop(std::thread::Builder::new().spawn(measure));
+                return drop(spawned);
             }
             SupervisorRequest::Crash => {
                 self.exit_container();
@@ -338,9 +337,10 @@ impl ContainerSupervisor {
     }
 
     fn on_stop_signal(&mut self) {
-        self.exit_plan = Some(match self.core.is_running() {
-            true => ExitPlan::AsProcess,
-            false => ExitPlan::With(0),
+        self.exit_plan = Some(if self.core.is_running() {
+            ExitPlan::AsProcess
+        } else {
+            ExitPlan::With(0)
         });
         self.core.terminate_all(Some(UNLIMITED_GRACE));
     }
@@ -353,7 +353,11 @@ impl ContainerSupervisor {
 
     /// Returns the code with which the supervisor must exit now; `None` if no exit is planned or the node still runs.
     fn exit_code(&self) -> Option<u8> {
-        let Exit { code, signal } = match self.exit_plan.filter(|_| !self.core.is_running())? {
+        let plan = self.exit_plan?;
+        if self.core.is_running() {
+            return None;
+        }
+        let Exit { code, signal } = match plan {
             ExitPlan::With(code) => return Some(code),
             ExitPlan::AsProcess => self.core.platform.last_exit,
         };
@@ -362,8 +366,9 @@ impl ContainerSupervisor {
     }
 
     fn on_lease_expiry(&mut self) {
-        let (stressors, read_only) = (&self.core.platform.stressors, self.core.platform.read_only);
-        let (stressor_count, is_filling) = (stressors.running.len(), stressors.is_filling());
+        let read_only = self.core.platform.read_only;
+        let stressor_count = self.core.platform.stressors.running.len();
+        let is_filling = self.core.platform.stressors.is_filling();
         // An exit while the disk was full or another component was down is an effect of that fault.
         let is_caused_by_fault = std::mem::take(&mut self.sibling_down) || is_filling;
         let process = &mut self.node().processes[0];
@@ -415,12 +420,13 @@ fn define_node(spec: &Spec) -> io::Result<NodeDef> {
 
 /// Builds the prober's request to test these `links`, with their addresses from `spec`.
 fn link_probes(spec: &Spec, links: &[LinkId], options: &LinkProbeOptions) -> Result<ProberRequest, InfraError> {
-    let probe = |id: &LinkId| {
-        let link = spec.links.iter().find(|link| link.link == *id);
-        let link = link.ok_or_else(|| proxy::unknown_link(id))?;
+    let mut probes = Vec::new();
+    for id in links {
+        let Some(link) = spec.links.iter().find(|link| link.link == *id) else {
+            return Err(proxy::unknown_link(id));
+        };
         let direct = format!("{}:{}", link.host, link.port);
-        Ok(LinkProbe::new(id, link.listen, direct, options))
-    };
-    let links = links.iter().map(probe).collect::<Result<_, InfraError>>()?;
-    Ok(ProberRequest::Links(links, options.timeout))
+        probes.push(LinkProbe::new(id, link.listen, direct, options));
+    }
+    Ok(ProberRequest::Links(probes, options.timeout))
 }

@@ -226,7 +226,8 @@ impl LocalSupervisor {
 /// Returns a callback that tells the `clients` about the first few different refusals. With peer exchange and a sparse
 /// topology, nodes cause them throughout a run.
 fn report_first_refusals(clients: &[Outbox]) -> OnRefusal {
-    let (clients, reported) = (clients.to_vec(), Mutex::new(BTreeSet::new()));
+    let clients = clients.to_vec();
+    let reported = Mutex::new(BTreeSet::new());
     Arc::new(move |text| {
         let mut reported = lock(&reported);
         if reported.len() < MAX_REPORTED_REFUSALS && reported.insert(text.clone()) {
@@ -280,8 +281,8 @@ impl Platform for Host {
     }
 
     fn publish(&mut self, node: &str, event: NodeEvent, _: &Process) {
-        let (number, node) = (0, node.to_owned());
-        Event::Node { number, node, event }.broadcast(&mut self.clients);
+        let node = node.to_owned();
+        Event::Node { number: 0, node, event }.broadcast(&mut self.clients);
     }
 
     fn report(&mut self, error: InfraError) {

@@ -88,7 +88,7 @@ pub(super) struct Process {
 impl Process {
     /// Returns the process group ID; `None` if the process is not running.
     pub(super) fn group(&self) -> Option<u32> {
-        self.leader.filter(|_| self.running).map(|leader| leader.pid)
+        if self.running { Some(self.leader?.pid) } else { None }
     }
 
     fn has_live_leader(&self) -> bool {
@@ -143,8 +143,15 @@ impl Node {
     /// Creates a node without starting it. `previous` is the stopped node that it replaces, if any: components with the
     /// same name keep their process state, such as the start count.
     pub(super) fn new(def: NodeDef, previous: Option<&Self>) -> Self {
-        let inherited = |component: &ComponentDef| Some(previous?.processes[previous?.index_of(&component.name)?]);
-        let processes = def.components.iter().map(inherited).map(Option::unwrap_or_default);
+        let processes = def.components.iter().map(|component| {
+            if let Some(previous) = previous
+                && let Some(index) = previous.index_of(&component.name)
+            {
+                previous.processes[index]
+            } else {
+                Process::default()
+            }
+        });
         Self {
             processes: processes.collect(),
             def,
@@ -245,23 +252,17 @@ impl Node {
     /// Gives each of the node's processes the node's clock skew. With `inspect`, first checks their binaries.
     #[cfg(target_os = "linux")]
     pub(super) fn apply_clock(&self, members: &[Member], inspect: bool) -> Result<(), InfraError> {
-        let is_own = |member: &&Member| {
-            member.node.as_ref() == Some(&self.def.name) || self.groups().any(|group| group == member.group)
-        };
         let mut result = Ok(());
-        for &Member { pid, .. } in members.iter().filter(is_own) {
-            let apply = || {
-                if inspect {
-                    crate::process::clock::check_program(pid)?;
-                }
-                crate::process::clock::set_skew(pid, self.clock, self.paused)
-            };
+        for &Member { pid, group, ref node } in members {
+            if node.as_ref() != Some(&self.def.name) && !self.groups().any(|own| own == group) {
+                continue;
+            }
+            if self.skew_process(pid, inspect).is_ok() {
+                continue;
+            }
             // The process may just be exiting or calling `exec`.
-            let retry = |_| {
-                std::thread::sleep(Duration::from_millis(20));
-                apply()
-            };
-            if let Err(error) = apply().or_else(retry)
+            std::thread::sleep(Duration::from_millis(20));
+            if let Err(error) = self.skew_process(pid, inspect)
                 && ProcessId::from_pid(pid).is_some_and(ProcessId::is_alive)
             {
                 let message = format!("cannot skew the clock of process {pid}: {error}");
@@ -270,6 +271,14 @@ impl Node {
             }
         }
         result
+    }
+
+    #[cfg(target_os = "linux")]
+    fn skew_process(&self, pid: u32, inspect: bool) -> std::io::Result<()> {
+        if inspect {
+            crate::process::clock::check_program(pid)?;
+        }
+        crate::process::clock::set_skew(pid, self.clock, self.paused)
     }
 
     #[cfg(not(target_os = "linux"))]
@@ -333,17 +342,16 @@ impl Node {
         platform: &mut impl Platform,
     ) {
         self.expect_exit(which, platform);
-        // An earlier grace period may still be running for the children of a leader that has exited.
-        let is_alive = |process: &&mut Process| process.has_live_leader() || process.shutdown.is_some();
-        for process in self.selected(which).iter_mut().filter(is_alive) {
-            process.shutdown = Some(Shutdown::begin(limits, process.shutdown));
+        for process in self.selected(which) {
+            // An earlier grace period may still be running for the children of a leader that has exited.
+            if process.has_live_leader() || process.shutdown.is_some() {
+                process.shutdown = Some(Shutdown::begin(limits, process.shutdown));
+            }
         }
-        for (index, process) in self
-            .processes
-            .iter()
-            .enumerate()
-            .filter(|(_, process)| process.shutdown.is_some())
-        {
+        for (index, process) in self.processes.iter().enumerate() {
+            if process.shutdown.is_none() {
+                continue;
+            }
             let children = members
                 .iter()
                 .filter(|member| Some(member.group) == process.group() && member.pid != member.group);
@@ -448,8 +456,7 @@ impl Node {
                 left.extend(self.detached(members));
             }
             // `members` lacks the zombies, whose exit codes are still to be read.
-            let is_unreaped = |(pid, of): (&u32, &usize)| *of == index && process_table::process_status(*pid).is_some();
-            if process.shutdown.is_some() && (!left.is_empty() || self.stopping.iter().any(is_unreaped)) {
+            if process.shutdown.is_some() && (!left.is_empty() || self.has_unreaped(index)) {
                 continue;
             }
             let mut result = Ok(());
@@ -468,14 +475,25 @@ impl Node {
                 platform.flush_output(&self.def.name, leader);
             }
             // A launcher script that SIGTERM has terminated cannot report the exit of the node.
-            let exit = process.orphan_error.filter(|_| exit.is_sigterm()).unwrap_or(exit);
-            let log = match process.exit_requested && !exit.is_error() {
-                true => ExitLog::default(),
-                false => (platform.exit_log(&self.def.name, &self.def.components[index].name, exit)).await,
+            let exit = match process.orphan_error {
+                Some(error) if exit.is_sigterm() => error,
+                _ => exit,
+            };
+            let log = if process.exit_requested && !exit.is_error() {
+                ExitLog::default()
+            } else {
+                let component = &self.def.components[index].name;
+                platform.exit_log(&self.def.name, component, exit).await
             };
             self.report_exit(index, exit, &log, platform);
             self.answer_exit_waiters(&result);
         }
+    }
+
+    /// Whether a process that is being stopped with the component `index` still exists, if only as a zombie.
+    fn has_unreaped(&self, index: usize) -> bool {
+        let mut stopping = self.stopping.iter();
+        stopping.any(|(&pid, &component)| component == index && process_table::process_status(pid).is_some())
     }
 
     /// Marks the component at `index` as exited and sends an exit event to the clients, if it was running.

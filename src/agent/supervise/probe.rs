@@ -105,7 +105,8 @@ async fn handle_request(request: ProberRequest, listeners: &ProbeListeners) -> R
         ProberRequest::WriteMarkers(root) => encode(crate::data::disk::probe::write_markers(root).await?),
         ProberRequest::TestPeers(peers) => encode(reachability::test_peers(&peers).await),
         ProberRequest::Udp(probe) => {
-            (listeners.run(probe, None).await).context(InfraCode::Prober, "a UDP probe failed")
+            let result = listeners.run(probe, None).await;
+            result.context(InfraCode::Prober, "a UDP probe failed")
         }
     }
 }
@@ -127,14 +128,17 @@ fn check_writable(dir: &Path) -> io::Result<Writable> {
 
 fn socket_report(main_pid: Option<u32>, links: Vec<SpecLink>) -> Option<SocketReport> {
     let sockets = socket_owners::socket_table()?;
-    let is_used = |link: &SpecLink| {
+    let mut proxied = Vec::new();
+    for link in links {
         let mut clients = sockets.iter().filter_map(|socket| socket.client_of(link.listen));
-        clients.any(|client| client.ip() != SOURCE)
-    };
+        if clients.any(|client| client.ip() != SOURCE) {
+            proxied.push(link.link);
+        }
+    }
     let held = socket_owners::held_by(&main_pid.into_iter().collect(), &sockets);
     let held = held.into_values().flatten();
     Some(SocketReport {
-        proxied: links.into_iter().filter(is_used).map(|link| link.link).collect(),
+        proxied,
         external: held.filter(|socket| !socket.local.ip().is_loopback()).collect(),
     })
 }
@@ -175,13 +179,12 @@ impl Prober {
                 .context(InfraCode::Prober, "cannot start the process that verifies faults")?,
         };
         let response = self.client.insert(client).send(request);
-        let exited = |_| {
-            InfraError::new(
-                InfraCode::Prober,
-                "the process that verifies faults exited before responding",
-            )
-        };
-        Ok(async move { response.await.map_err(exited)? })
+        Ok(async move {
+            let message = "the process that verifies faults exited before responding";
+            response
+                .await
+                .map_err(|_| InfraError::new(InfraCode::Prober, message))?
+        })
     }
 
     /// Starts a prober process and connects to it. Uses `std::process`, because the supervisor reaps its children.
@@ -193,7 +196,8 @@ impl Prober {
             .stderr(Stdio::null())
             .spawn()?;
         self.pids.insert(child.id());
-        let (input, output) = (child.stdout.take().zip(child.stdin.take())).ok_or(io::ErrorKind::BrokenPipe)?;
+        let input = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        let output = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let mut connection = Connection::from_pipes(input.into(), output.into())?;
         let client = Client::default();
         client.attach(&connection, |_| {});

@@ -22,7 +22,8 @@ impl Shutdown {
     /// Begins a shutdown now. An `earlier` one continues instead, but ends no later than the new one would.
     pub(super) fn begin(limits: StopLimits, earlier: Option<Self>) -> Self {
         let now = Instant::now();
-        let (idle_limit, end) = (limits.idle.duration(), now + limits.total.duration());
+        let idle_limit = limits.idle.duration();
+        let end = now + limits.total.duration();
         match earlier {
             Some(earlier) => Self {
                 end: earlier.end.min(end),

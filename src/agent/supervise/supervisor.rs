@@ -94,20 +94,16 @@ impl<P: Platform> Supervisor<P> {
     /// Adds a node, or replaces its definition. Components that are running get their new command at their next start.
     /// A node whose list of components changes must be down.
     pub(super) fn define(&mut self, def: NodeDef) -> Result<(), InfraError> {
-        let names = |def: &NodeDef| {
-            def.components
-                .iter()
-                .map(|component| component.name.clone())
-                .collect::<Vec<_>>()
-        };
         if let Some(node) = self.nodes.get_mut(&def.name)
-            && names(&node.def) == names(&def)
+            && component_names(&node.def).eq(component_names(&def))
         {
             node.def = def;
             return Ok(());
         }
         let previous = self.nodes.get(&def.name);
-        previous.map_or(Ok(()), |node| require_down(node, "redefining it"))?;
+        if let Some(node) = previous {
+            require_down(node, "redefining it")?;
+        }
         let node = Node::new(def, previous);
         self.nodes.insert(node.def.name.clone(), node);
         Ok(())
@@ -128,12 +124,15 @@ impl<P: Platform> Supervisor<P> {
                 self.next_poll = Some(Instant::now());
             }
             SupervisorRequest::StartLeased => {
-                node.processes.iter_mut().for_each(|process| process.leased = true);
+                for process in &mut node.processes {
+                    process.leased = true;
+                }
                 to.respond(node.start(platform));
             }
             SupervisorRequest::Copy(op) if !op.extra_time().is_zero() && !node.is_running() => {
                 // The supervisor must answer the renewals of the lease meanwhile.
-                let (name, volume) = (name.to_owned(), data_volume(&node.def).map(Path::to_owned));
+                let name = name.to_owned();
+                let volume = data_volume(&node.def).map(Path::to_owned);
                 std::thread::spawn(move || {
                     let copied = volume.and_then(|volume| snapshots::copy(&volume, &op));
                     to.respond(copied.map_err(|error| error.on_node(&name)));
@@ -149,9 +148,9 @@ impl<P: Platform> Supervisor<P> {
                 if let (Some(unknown), None) = (component, which) {
                     return to.fail(node.error(InfraCode::Io, format!("the node has no component {unknown}")));
                 }
-                node.selected(which)
-                    .iter_mut()
-                    .for_each(|process| process.held_down = true);
+                for process in node.selected(which) {
+                    process.held_down = true;
+                }
                 match request {
                     SupervisorRequest::Stop(limits) => {
                         let members = platform.members(&node.groups().collect::<Vec<_>>());
@@ -257,26 +256,29 @@ impl<P: Platform> Supervisor<P> {
         }
     }
 
+    /// Lists the selected nodes after a label, as in "resumed: a, b"; `None` if there are none.
+    fn list_nodes(&self, label: &str, selects: fn(&Node) -> bool) -> Option<String> {
+        let nodes = self.nodes.values().filter(|node| selects(node));
+        let names: Vec<&str> = nodes.map(|node| node.def.name.as_str()).collect();
+        (!names.is_empty()).then(|| format!("{label}: {}", names.join(", ")))
+    }
+
     /// Handles an expired fault lease: removes all link faults, resumes paused nodes, and reports an error that lists
     /// the reverted faults, if any. `also` adds the faults that the caller reverts itself to the error's list.
     pub(super) fn revert_faults(&mut self, also: Vec<String>) {
-        let list = |label: &str, selects: fn(&Node) -> bool| {
-            let nodes = self.nodes.values().filter(|node| selects(node));
-            let names: Vec<&str> = nodes.map(|node| node.def.name.as_str()).collect();
-            (!names.is_empty()).then(|| format!("{label}: {}", names.join(", ")))
-        };
         let reverted = [
             describe_count("cleared", self.links.shaped_count(), "link"),
-            list("resumed", |node| node.paused),
-            list("restarted", is_held_by_fault),
-            list("killed", runs_under_lease),
-            list("reset the clock", Node::is_skewed),
+            self.list_nodes("resumed", |node| node.paused),
+            self.list_nodes("restarted", is_held_by_fault),
+            self.list_nodes("killed", runs_under_lease),
+            self.list_nodes("reset the clock", Node::is_skewed),
         ];
         let reverted: Vec<String> = reverted.into_iter().flatten().chain(also).collect();
         if reverted.is_empty() {
             return;
         }
-        let (lease, reverted) = (self.lease_duration, reverted.join("; "));
+        let lease = self.lease_duration;
+        let reverted = reverted.join("; ");
         let message = format!("the fault lease was not renewed within {lease}; {reverted}");
         self.platform.report(InfraError::new(InfraCode::LeaseLost, message));
         self.links.clear_faults();
@@ -287,8 +289,9 @@ impl<P: Platform> Supervisor<P> {
         for node in self.nodes.values_mut().filter(|node| node.is_skewed()) {
             node.clock = ClockSkew::default();
             let members = self.platform.members(&node.groups().collect::<Vec<_>>());
-            node.apply_clock(&members, false)
-                .unwrap_or_else(|error| self.platform.report(error));
+            if let Err(error) = node.apply_clock(&members, false) {
+                self.platform.report(error);
+            }
         }
         for node in self.nodes.values_mut().filter(|node| node.paused) {
             node.resume(&members);
@@ -334,8 +337,14 @@ fn require_down(node: &Node, action: &str) -> Result<(), InfraError> {
 
 /// Returns the path of the volume that holds a node's data, which is its first.
 pub(super) fn data_volume(node: &NodeDef) -> Result<&Path, InfraError> {
-    let missing = || InfraError::new(InfraCode::Home, "the node has no volume").on_node(&node.name);
-    node.volumes.first().map(AsRef::as_ref).ok_or_else(missing)
+    match node.volumes.first() {
+        Some(volume) => Ok(volume),
+        None => Err(InfraError::new(InfraCode::Home, "the node has no volume").on_node(&node.name)),
+    }
+}
+
+fn component_names(node: &NodeDef) -> impl Iterator<Item = &str> {
+    node.components.iter().map(|component| component.name.as_str())
 }
 
 /// Handles a request that reads or changes a node's files.

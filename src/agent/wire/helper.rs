@@ -78,7 +78,8 @@ impl<Q: Serialize + Send + 'static> Helper<Q> {
             exit_expected,
             exited: CancellationToken::new(),
         };
-        let (client, exited) = (helper.client.clone(), helper.exited.clone());
+        let client = helper.client.clone();
+        let exited = helper.exited.clone();
         client.attach(&connection, |_| {});
         tasks::spawn(async move {
             loop {

@@ -36,8 +36,8 @@ pub struct Responder {
 impl Responder {
     /// Queues `result` for sending as the response to the request.
     pub fn respond(self, result: Result<impl Serialize, InfraError>) {
-        let (id, result) = (self.id, result.and_then(encode));
-        self.outbox.send(&Message::<()>::Response { id, result });
+        let result = result.and_then(encode);
+        self.outbox.send(&Message::<()>::Response { id: self.id, result });
     }
 
     /// Queues `error` for sending as the response to the request.
@@ -82,8 +82,9 @@ impl Connection {
         let (request, responder) =
             first.unwrap_or_else(|_| (Err(Error::TimedOut(AUTH_TIMEOUT.into())), self.responder(0)));
         *self.lines.decoder_mut() = LinesCodec::new_with_max_length(MAX_LINE);
-        let unreadable = |error| InfraError::new(code, "the client did not authenticate").caused_by(error);
-        match request.map_err(unreadable).and_then(check) {
+        let request =
+            request.map_err(|error| InfraError::new(code, "the client did not authenticate").caused_by(error));
+        match request.and_then(check) {
             Ok(granted) => Ok((granted, responder)),
             Err(error) => {
                 responder.fail(error.clone());
@@ -179,7 +180,9 @@ impl<Q: DeserializeOwned + Send + 'static> Server<Q> {
         accepted: impl Stream<Item = io::Result<S>> + Send + 'static,
         check: impl Fn(Q) -> Result<Q, InfraError> + Clone + Send + 'static,
     ) {
-        let (sender, closing, tasks) = (self.sender.clone(), self.closing.clone(), self.tasks.clone());
+        let sender = self.sender.clone();
+        let closing = self.closing.clone();
+        let tasks = self.tasks.clone();
         let mut accepted = Box::pin(accepted.take_until(closing.clone().cancelled_owned()));
         tasks::spawn(async move {
             while let Some(stream) = accepted.next().await {
@@ -187,7 +190,9 @@ impl<Q: DeserializeOwned + Send + 'static> Server<Q> {
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
-                let (sender, closing, check) = (sender.clone(), closing.clone(), check.clone());
+                let sender = sender.clone();
+                let closing = closing.clone();
+                let check = check.clone();
                 tasks.spawn(async move {
                     let forward = async {
                         let mut next = connection.authenticate(InfraCode::SupervisorRefused, check).await.ok();

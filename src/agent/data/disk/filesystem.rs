@@ -240,7 +240,9 @@ impl fuser::Filesystem for Passthrough {
             let file = or_reply!(reply, File::options().write(true).open(&path));
             or_reply!(reply, lock(&self.disk.journal).truncate(inode.0, &file, size));
         }
-        let (atime, mtime, follow) = (to_timespec(atime), to_timespec(mtime), UtimensatFlags::FollowSymlink);
+        let atime = to_timespec(atime);
+        let mtime = to_timespec(mtime);
+        let follow = UtimensatFlags::FollowSymlink;
         or_reply!(
             reply,
             stat::utimensat(nix::fcntl::AT_FDCWD, &path, &atime, &mtime, follow)
@@ -307,7 +309,9 @@ impl fuser::Filesystem for Passthrough {
     }
 
     fn link(&self, _: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (from, to, here) = (self.path(inode), self.path(parent).join(name), nix::fcntl::AT_FDCWD);
+        let from = self.path(inode);
+        let to = self.path(parent).join(name);
+        let here = nix::fcntl::AT_FDCWD;
         or_reply!(
             reply,
             nix::unistd::linkat(here, &from, here, &to, nix::fcntl::AtFlags::AT_SYMLINK_FOLLOW)
@@ -417,9 +421,10 @@ impl fuser::Filesystem for Passthrough {
         reply: ReplyWrite,
     ) {
         let file = or_reply!(reply, self.begin(request, DiskOperation::Write, handle));
-        let written = match self.exempt == Some(request.pid()) {
-            true => file.write_all_at(data, offset),
-            false => lock(&self.disk.journal).write(inode.0, &file, offset, data),
+        let written = if self.exempt == Some(request.pid()) {
+            file.write_all_at(data, offset)
+        } else {
+            lock(&self.disk.journal).write(inode.0, &file, offset, data)
         };
         or_reply!(reply, written);
         reply.written(data.len() as u32);

@@ -58,10 +58,11 @@ impl Journal {
         };
         unsynced.written = unsynced.written.start.min(offset)..unsynced.written.end.max(offset + data.len() as u64);
         let end = unsynced.size.min(offset + data.len() as u64);
-        for start in (offset / PAGE * PAGE..end)
-            .step_by(PAGE as usize)
-            .filter(|_| offset < end)
-        {
+        if offset >= end {
+            // The write replaces no synced data, so there is nothing to save.
+            return file.write_all_at(data, offset);
+        }
+        for start in (offset / PAGE * PAGE..end).step_by(PAGE as usize) {
             if let Entry::Vacant(page) = unsynced.pages.entry(start) {
                 let mut content = vec![0; PAGE.min(unsynced.size - start) as usize];
                 file.read_exact_at(&mut content, start)?;

@@ -32,13 +32,11 @@ pub async fn measure(directory: PathBuf, operation: DiskOperation) -> Result<Dis
         named.close()?;
         let mut block = [0; 512];
         file.set_len(block.len() as u64)?;
-        let (start, mut sample) = (
-            Instant::now(),
-            DiskSample {
-                fastest: Ms(u64::MAX),
-                ..DiskSample::default()
-            },
-        );
+        let start = Instant::now();
+        let mut sample = DiskSample {
+            fastest: Ms(u64::MAX),
+            ..DiskSample::default()
+        };
         while sample.attempts == 0 || sample.attempts < MAX_ATTEMPTS && start.elapsed() < MAX_TIME {
             let begun = Instant::now();
             let result = match operation {
@@ -49,7 +47,8 @@ pub async fn measure(directory: PathBuf, operation: DiskOperation) -> Result<Dis
             sample.fastest = sample.fastest.min(begun.elapsed().into());
             sample.attempts += 1;
             if let Err(error) = result {
-                (sample.failures, sample.error) = (sample.failures + 1, error.to_string());
+                sample.failures += 1;
+                sample.error = error.to_string();
             }
         }
         Ok(sample)

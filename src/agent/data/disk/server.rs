@@ -47,11 +47,6 @@ pub fn run(DiskArgs { directory }: &DiskArgs) -> ExitCode {
 }
 
 fn mount(directory: &Path) -> Result<Arc<Disk>, InfraError> {
-    let failure = "cannot mount the FUSE file system for disk faults";
-    let explain = |result: io::Result<_>, help: &str| {
-        let result = result.context(InfraCode::Unsupported, failure);
-        result.map_err(|error| error.with_help(help))
-    };
     let namespace_help = if getuid().is_root() {
         "in a container, add the capability SYS_ADMIN and allow `mount`"
     } else {
@@ -59,19 +54,26 @@ fn mount(directory: &Path) -> Result<Arc<Disk>, InfraError> {
          kernel.apparmor_restrict_unprivileged_userns=0`, and elsewhere check `user.max_user_namespaces` and any \
          seccomp profile"
     };
-    explain(enter_private_namespace(), namespace_help)?;
+    explain_failure(enter_private_namespace(), namespace_help)?;
     // The device must be opened in the user namespace of the mount.
-    let device = open_device().context(InfraCode::Unsupported, failure);
     let help = "run `sudo modprobe fuse` and let this user write to /dev/fuse; give a container `--device /dev/fuse`";
-    let device = device.map_err(|error| error.with_help(help))?;
+    let device = explain_failure(open_device(), help)?;
     let disk = Arc::default();
     let mounted = Mount::new(device, directory).and_then(|mount| mount.serve(Arc::clone(&disk), None));
-    explain(mounted, namespace_help)?;
+    explain_failure(mounted, namespace_help)?;
     Ok(disk)
 }
 
+/// Converts the failure of a step of mounting to `infra/unsupported`, with this `help`.
+fn explain_failure<T>(result: io::Result<T>, help: &str) -> Result<T, InfraError> {
+    let failure = "cannot mount the FUSE file system for disk faults";
+    let result = result.context(InfraCode::Unsupported, failure);
+    result.map_err(|error| error.with_help(help))
+}
+
 fn enter_private_namespace() -> io::Result<()> {
-    let (user, group) = (getuid(), getgid());
+    let user = getuid();
+    let group = getgid();
     if !user.is_root() {
         unshare(CloneFlags::CLONE_NEWUSER)?;
         fs_err::write("/proc/self/setgroups", "deny")?;

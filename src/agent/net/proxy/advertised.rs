@@ -65,10 +65,8 @@ impl Links {
         let _entered = self.runtime.enter();
         for (address, listener) in listeners {
             let failure = format!("cannot listen on the advertised address {address}");
-            let (socket, listener) = (
-                listen(address).context(InfraCode::Address, failure)?,
-                Arc::new(listener),
-            );
+            let socket = listen(address).context(InfraCode::Address, failure)?;
+            let listener = Arc::new(listener);
             let task = tasks::spawn(serve(socket, move |client| Arc::clone(&listener).forward(client)));
             self.advertised.push(AbortOnDropHandle::new(task));
         }

@@ -106,10 +106,11 @@ impl PortProxies {
     /// If the port has no proxy, or the connection fails.
     pub async fn probe(&self, node: &str, port: &str, limit: Ms) -> Result<PortSample, InfraError> {
         let link = link_to(node, port);
-        let proxy = (lock(&self.proxies).as_ref()).and_then(|proxies| proxies.addresses.get(&link).copied());
-        let round_trip = self
-            .time_round_trip(proxy.ok_or_else(|| unknown_link(&link))?, limit)
-            .await;
+        let proxy = lock(&self.proxies)
+            .as_ref()
+            .and_then(|proxies| proxies.addresses.get(&link).copied())
+            .ok_or_else(|| unknown_link(&link))?;
+        let round_trip = self.time_round_trip(proxy, limit).await;
         Ok(PortSample {
             from: ClientPlace::Host,
             round_trip: round_trip.context(InfraCode::Io, format!("cannot probe the port `{port}` of {node}"))?,

@@ -61,7 +61,10 @@ impl Log {
     fn flush_if_idle(&self, pipe: &PipeReader) {
         let wait = {
             let out = lock(&self.0);
-            out.flush_after.filter(|_| !out.at_line_start)
+            if out.at_line_start {
+                return;
+            }
+            out.flush_after
         };
         if wait.is_some() && poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], wait) == Ok(0) {
             drop(lock(&self.0).to.write_all(CONTINUED));
@@ -91,7 +94,8 @@ impl Output {
         let (reader, writer) = io::pipe()?;
         let last = Arc::new(Mutex::new(ExitLog::default()));
         let (done_tx, ended) = oneshot::channel();
-        let (log, keep) = (log.clone(), last.clone());
+        let log = log.clone();
+        let keep = last.clone();
         std::thread::Builder::new().name("output".to_owned()).spawn(move || {
             log.write_line(&marker);
             forward_output(reader, &log, &keep);

@@ -161,10 +161,29 @@ impl Container {
         let found = roots.find_map(|root| Some((root, file.to.strip_prefix(root).ok()?)));
         let (volume, to) = found.ok_or_else(|| io::Error::other("it is outside the node's volumes"))?;
         let volume = ConfinedDir::create(volume)?;
-        match file.link {
-            true => large_files::install(&file.from, &volume, to, file.write),
-            false => files::write(&volume, to, file.write, file.secret, || fs_err::read(&file.from)),
+        if file.link {
+            large_files::install(&file.from, &volume, to, file.write)
+        } else {
+            files::write(&volume, to, file.write, file.secret, || fs_err::read(&file.from))
         }
+    }
+
+    /// Starts the process of a component, with its output going to the log after the line `marker`. Returns its PID.
+    fn start_process(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> io::Result<u32> {
+        let (mut writer, output) = Output::open(&self.log, marker)?;
+        let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
+        launch::inherit_hidden(&mut command);
+        launch::unset_inherited(&mut command, &self.spec.unset_env);
+        let secrets = set_env(command.current_dir(&node.home), &component.env)?;
+        // The cluster's own copy of the log must not have them either.
+        if !secrets.is_empty() {
+            (writer, _) = LogPipe::open(MaskedWriter::new(writer, Secrets::new(secrets)))?;
+        }
+        let pid = self
+            .children
+            .spawn_leader(&mut command, SHARED_MEMORY.as_ref(), writer.into())?;
+        self.output = Some(output);
+        Ok(pid)
     }
 
     /// Returns the OOM kill that caused a child's `exit`, if there was one.
@@ -182,24 +201,9 @@ impl Platform for Container {
     fn spawn(&mut self, node: &NodeDef, component: &ComponentDef, marker: String) -> Result<u32, InfraError> {
         self.write_files()?;
         self.oom_kills = resources::container_oom_kills();
-        let spawn = || -> io::Result<u32> {
-            let (mut writer, output) = Output::open(&self.log, marker)?;
-            let mut command = shim::command(&self.spec.agent_command, &component.binary, &component.args);
-            launch::inherit_hidden(&mut command);
-            launch::unset_inherited(&mut command, &self.spec.unset_env);
-            let secrets = set_env(command.current_dir(&node.home), &component.env)?;
-            // The cluster's own copy of the log must not have them either.
-            if !secrets.is_empty() {
-                (writer, _) = LogPipe::open(MaskedWriter::new(writer, Secrets::new(secrets)))?;
-            }
-            let pid = self
-                .children
-                .spawn_leader(&mut command, SHARED_MEMORY.as_ref(), writer.into())?;
-            self.output = Some(output);
-            Ok(pid)
-        };
         let failure = format!("cannot start {}", component.binary.display());
-        spawn().context(InfraCode::StartFailed, failure)
+        self.start_process(node, component, marker)
+            .context(InfraCode::StartFailed, failure)
     }
 
     async fn next_exit(&mut self) -> (u32, Exit) {
@@ -225,14 +229,15 @@ impl Platform for Container {
             let commands = process_table::descendants(runner.pid);
             all.retain(|pid| *pid != runner.pid && !commands.contains(pid));
         }
-        let member = |pid| {
-            let (group, node) = (process_table::group_of(pid)?, Some(self.spec.node.clone()));
-            Some(Member { pid, group, node })
-        };
-        all.into_iter()
-            .filter(|&pid| !self.prober.pids.contains(&pid) && !self.stressors.pids.contains(&pid))
-            .filter_map(member)
-            .collect()
+        all.retain(|pid| !self.prober.pids.contains(pid) && !self.stressors.pids.contains(pid));
+        let mut members = Vec::new();
+        for pid in all {
+            if let Some(group) = process_table::group_of(pid) {
+                let node = Some(self.spec.node.clone());
+                members.push(Member { pid, group, node });
+            }
+        }
+        members
     }
 
     fn flush_output(&mut self, _: &str, leader: u32) {
@@ -269,7 +274,8 @@ impl Platform for Container {
         if let NodeEvent::Exited { code, signal, .. } = event {
             self.last_exit = Exit { code, signal };
         }
-        let (number, node) = (self.state.push(event.clone()), node.to_owned());
+        let number = self.state.push(event.clone());
+        let node = node.to_owned();
         let saved = self.state.set_process(*process);
         Event::Node { number, node, event }.broadcast(&mut self.clients);
         self.check_saved(saved);
