@@ -30,7 +30,7 @@ use trialnet_model::quorum::{ConsensusModel, Effect, evaluate};
 use trialnet_model::{Action, FaultDuration, Plan, Step, StepQuorum, Targets};
 
 pub(crate) use self::allow::read_allowed_codes;
-use self::outages::{Cause, Outage};
+use self::outages::Cause;
 pub use self::schedule::estimate_run_length;
 use self::sums::{Outlook, QuorumSums};
 use crate::diag::Severity;
@@ -294,15 +294,15 @@ impl<'a> Analyzer<'a> {
         if !self.model_known {
             return;
         }
-        let is_own_batch = |outage: &Outage<'_>| {
-            matches!(outage.cause, Cause::UpgradeBatch) && outage.interval.begins.step == step.index
-        };
-        let outlook = self.best_outlook(step, |index| match upgrade.proposal {
-            // The proposal also halts the nodes that the step does not upgrade.
-            Some(_) => self
-                .sums
-                .without(Point::before(index).max(Point::after(step.index)), is_own_batch),
-            None => self.sums.without(Point::before(index), is_own_batch),
+        let outlook = self.best_outlook(step, |index| {
+            let point = match upgrade.proposal {
+                // The proposal also halts the nodes that the step does not upgrade.
+                Some(_) => Point::before(index).max(Point::after(step.index)),
+                None => Point::before(index),
+            };
+            self.sums.without(point, |outage| {
+                matches!(outage.cause, Cause::UpgradeBatch) && outage.interval.begins.step == step.index
+            })
         });
         let Some((code, may)) = doubt_about_progress(&outlook) else {
             return;
@@ -380,7 +380,8 @@ impl<'a> Analyzer<'a> {
             return outlook.explanation().to_owned();
         }
         let possible = list_names(&self.sums.fault_ids(&outlook.possible));
-        let (with, without) = (&outlook.worst_case.explanation, &outlook.best_case.explanation);
+        let with = &outlook.worst_case.explanation;
+        let without = &outlook.best_case.explanation;
         if possible.is_empty() {
             return format!("at worst {with}; at best {without}");
         }

@@ -10,7 +10,6 @@ use trialnet_model::{
     Action, Bounds, Condition, Expect, ExpectScope, Fault, NodeName, Plan, StartCondition, Step, Targets, Window,
 };
 
-use super::outages::Outage;
 use super::schedule::has_known_block_time;
 use super::{Analyzer, format_heal, list_names, upgrade_help};
 
@@ -153,7 +152,8 @@ impl<'a> Analyzer<'a> {
 
     /// Warns of an `at_most` height that the chain cannot exceed before the run times out.
     fn check_height_reachable(&mut self, step: &Step, expect: &Expect) {
-        let (block, run) = (self.plan.network.block_time, self.plan.timeouts.run);
+        let block = self.plan.network.block_time;
+        let run = self.plan.timeouts.run;
         let Condition::Height(Bounds {
             at_least: None | Some(0),
             at_most: Some(highest),
@@ -161,8 +161,10 @@ impl<'a> Analyzer<'a> {
         else {
             return;
         };
-        let reachable = |first: u64| highest <= first + 1 + 2 * run.0 / block.0.max(1);
-        if !has_known_block_time(self.plan) || self.plan.network.initial_height.is_none_or(reachable) {
+        let Some(first) = self.plan.network.initial_height else {
+            return;
+        };
+        if !has_known_block_time(self.plan) || highest <= first + 1 + 2 * run.0 / block.0.max(1) {
             return;
         }
         let message = format!(
@@ -256,14 +258,15 @@ impl<'a> Analyzer<'a> {
             since,
             awaited_fault,
         } = required;
-        let plan = self.plan;
-        let ends_by_itself = |fault: &Fault| plan.auto_restarts(fault) && step.during.as_ref() != Some(&fault.id);
-        let waits_across = outlasts_restart(plan, step);
-        let is_awaited = |outage: &Outage<'_>| {
-            awaited_fault.is_some_and(|id| outage.is_of(id))
-                || waits_across && outage.fault().is_some_and(ends_by_itself)
+        let waits_across = outlasts_restart(self.plan, step);
+        let outlook_at = |index| {
+            self.sums.without(Point::before(index), |outage| {
+                let ends_by_itself = outage
+                    .fault()
+                    .is_some_and(|fault| self.plan.auto_restarts(fault) && step.during.as_ref() != Some(&fault.id));
+                awaited_fault.is_some_and(|id| outage.is_of(id)) || waits_across && ends_by_itself
+            })
         };
-        let outlook_at = |index| self.sums.without(Point::before(index), is_awaited);
         let outlook = self.best_outlook(step, outlook_at);
         let (code, result) = match outlook.liveness {
             MustProgress => return,
@@ -302,10 +305,11 @@ impl<'a> Analyzer<'a> {
         if let Action::Fault(fault) = &self.plan.steps[injection].action {
             self.check_recovery_observable(step, fault);
         }
-        let may_have_ended = |index: &usize| self.sums.fault_activity(of, *index) != Activity::Certainly;
+        let earliest_end =
+            (injection + 1..step.index).find(|index| self.sums.fault_activity(of, *index) != Activity::Certainly);
         let required = RequiredProgress {
             key: "expect.recovery",
-            since: (injection + 1..step.index).find(may_have_ended).unwrap_or(step.index),
+            since: earliest_end.unwrap_or(step.index),
             awaited_fault: Some(of),
         };
         self.check_progress(step, required);
@@ -332,8 +336,10 @@ fn outlasts_restart(plan: &Plan, step: &Step) -> bool {
 fn covering_faults<'a>(nodes: impl Iterator<Item = &'a NodeName>, faults: &[&'a Fault]) -> Option<Vec<&'a str>> {
     let mut ids: Vec<&str> = Vec::new();
     for node in nodes {
-        let keeps_down = |fault: &&&Fault| matches!(&fault.targets, Targets::Nodes(names) if names.contains(node));
-        let id = faults.iter().find(keeps_down)?.id.as_str();
+        let fault = faults
+            .iter()
+            .find(|fault| matches!(&fault.targets, Targets::Nodes(names) if names.contains(node)))?;
+        let id = fault.id.as_str();
         if !ids.contains(&id) {
             ids.push(id);
         }

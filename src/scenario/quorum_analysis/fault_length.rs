@@ -8,7 +8,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::fault::timeline::{Activity, FaultTimeline, Lifetime};
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::ExpectedLiveness::MustHalt;
-use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Ms, Node, Step, Targets, Window};
+use trialnet_model::{Action, Condition, Expect, Fault, FaultDuration, Ms, Step, Targets, Window};
 
 use super::Analyzer;
 use super::schedule::{Schedule, estimate_schedule};
@@ -56,12 +56,19 @@ impl Analyzer<'_> {
         let fault = &lifetime.fault;
         let id = &fault.id;
         let is_demanded = step.during.as_ref() == Some(id);
-        let names_target = (expect.nodes.iter().flatten()).any(|node| fault.targets.nodes().contains(node));
+        let names_target = expect
+            .nodes
+            .iter()
+            .flatten()
+            .any(|node| fault.targets.nodes().contains(node));
         // Without `during`, an expectation that names a node which the fault has taken out waits for that node.
         if names_target && !fault.impact().only_degrades() {
-            let holds_down = fault.impact().terminates_processes() || fault.impact().pauses();
-            return (is_demanded && holds_down)
-                .then(|| format!("this expectation cannot be met during `{id}`, which keeps one of its nodes down"));
+            if !is_demanded || !holds_down(fault) {
+                return None;
+            }
+            return Some(format!(
+                "this expectation cannot be met during `{id}`, which keeps one of its nodes down"
+            ));
         }
         let is_load = matches!(
             (&expect.condition, expect.window),
@@ -69,7 +76,10 @@ impl Analyzer<'_> {
         );
         let is_limited =
             is_load || matches!(expect.window, Window::Within(_)) && expect.condition.traits().is_restored_by_revert;
-        let length = length.filter(|length| *length > Ms(0) && is_limited)?;
+        let length = length?;
+        if length == Ms(0) || !is_limited {
+            return None;
+        }
         let left = self.estimate_end(schedule, lifetime, (step, expect))?.since(start);
         if !is_load && self.sums.after(lifetime.interval.begins.step).liveness == MustHalt {
             return Some(format!(
@@ -77,38 +87,38 @@ impl Analyzer<'_> {
                  the chain"
             ));
         }
-        // The block in progress when the fault was injected may not count.
-        let needed = match is_load {
-            true => length,
-            false => length + self.estimate_missed_proposals(fault, length) + self.plan.network.block_time,
-        };
-        (needed > left).then(|| {
-            format!(
-                "the run will probably be inconclusive: this expectation must be met while `{id}` is active and takes \
-                 about {needed}, but `{id}` ends after {left}"
-            )
-        })
+        let mut needed = length;
+        if !is_load {
+            // The block in progress when the fault was injected may not count.
+            needed = needed + self.estimate_missed_proposals(fault, length) + self.plan.network.block_time;
+        }
+        if needed <= left {
+            return None;
+        }
+        Some(format!(
+            "the run will probably be inconclusive: this expectation must be met while `{id}` is active and takes \
+             about {needed}, but `{id}` ends after {left}"
+        ))
     }
 
     /// Returns the time that a BFT chain loses to the validators that `fault` keeps down, while it makes the blocks for
     /// which a healthy chain takes `length`.
     fn estimate_missed_proposals(&self, fault: &Fault, length: Ms) -> Ms {
         let network = &self.plan.network;
-        let holds_down = fault.impact().terminates_processes() || fault.impact().pauses();
-        if network.consensus != ConsensusModel::Bft || !holds_down {
+        if network.consensus != ConsensusModel::Bft || !holds_down(fault) {
             return Ms(0);
         }
-        let power_of = |is_counted: &dyn Fn(&Node) -> bool| -> u128 {
-            let counted = network.nodes.iter().filter(|node| is_counted(node));
-            counted.map(|node| u128::from(node.power)).sum()
-        };
-        let down = match &fault.targets {
-            Targets::Nodes(names) => power_of(&|node| names.contains(&node.name)),
-            Targets::Leader { .. } => 0,
-        };
+        let mut total = 0;
+        let mut down = 0;
+        for node in &network.nodes {
+            total += u128::from(node.power);
+            if matches!(&fault.targets, Targets::Nodes(names) if names.contains(&node.name)) {
+                down += u128::from(node.power);
+            }
+        }
         // Only whole turns count, because a few blocks may pass without one.
         let blocks = u128::from(length.0 / network.block_time.0.max(1));
-        let missed = u64::try_from(blocks * down / power_of(&|_| true).max(1)).unwrap_or(0);
+        let missed = u64::try_from(blocks * down / total.max(1)).unwrap_or(0);
         network.block_time * missed * MISSED_PROPOSAL_BLOCKS
     }
 
@@ -123,7 +133,7 @@ impl Analyzer<'_> {
         } else {
             0
         };
-        let mut end = match lifetime.fault.duration {
+        let end = match lifetime.fault.duration {
             FaultDuration::For(time) => Some(schedule[injection].start + time * (1 + repeats as u64)),
             FaultDuration::UntilHealed => None,
             FaultDuration::UntilKubeletRestart | FaultDuration::Immediate => return None,
@@ -135,13 +145,18 @@ impl Analyzer<'_> {
             let Schedule { start, length } = schedule[later.index];
             let is_before = later.index < step.index;
             if later.index == lifetime.first_end().step {
-                return (!is_before).then(|| end.map_or(start, |end| end.min(start)));
+                let healed = end.map_or(start, |end| end.min(start));
+                return if is_before { None } else { Some(healed) };
             }
             if later.index == step.index && !step.background || length.is_none() && !later.background {
-                end = end.filter(|_| !is_before);
-                break;
+                return if is_before { None } else { end };
             }
         }
         end
     }
+}
+
+/// Returns whether the processes of the fault's targets cannot run while it is active.
+fn holds_down(fault: &Fault) -> bool {
+    fault.impact().terminates_processes() || fault.impact().pauses()
 }

@@ -7,7 +7,7 @@ use trialnet_model::quorum::{Effect, NetworkModel, connected_components, evaluat
 use trialnet_model::{Action, Condition, Expect, Finality, Ms, Step, Window};
 
 use super::sums::Outlook;
-use super::{Analyzer, PlanAnalysis, Problem};
+use super::{Analyzer, PlanAnalysis};
 
 impl Analyzer<'_> {
     /// Adds the problems with finality to the result of the first pass, and explains each step by the stake online.
@@ -38,8 +38,12 @@ impl Analyzer<'_> {
                 _ => {}
             }
         }
-        let key = |problem: &Problem| (problem.step, problem.code);
-        (analysis.problems).retain(|first| self.problems.iter().all(|second| key(first) != key(second)));
+        // A problem with finality replaces the first pass's problem of the same step and code.
+        for second in &self.problems {
+            analysis
+                .problems
+                .retain(|first| first.step != second.step || first.code != second.code);
+        }
         analysis.problems.append(&mut self.problems);
         analysis.problems.sort_by_key(|problem| problem.step);
     }
@@ -70,21 +74,15 @@ impl Analyzer<'_> {
         let steps = self.sums.concurrent_steps(step);
         let outlooks: Vec<Outlook> = steps.map(|index| self.sums.before(index)).collect();
         for node in self.subjects(expect) {
-            let analyze = |outlook: &Outlook, outages: &[usize]| {
-                let (net, effects) = self.side_of(node, outlook, outages);
-                evaluate(net, &effects)
-            };
             // Each outlook with its best and its worst case.
-            let cases: Vec<_> = outlooks
-                .iter()
-                .map(|outlook| {
-                    (
-                        outlook,
-                        analyze(outlook, &outlook.certain),
-                        analyze(outlook, &outlook.outages()),
-                    )
-                })
-                .collect();
+            let mut cases = Vec::new();
+            for outlook in &outlooks {
+                let [best, worst] = [&outlook.certain, &outlook.outages()].map(|outages| {
+                    let (net, effects) = self.side_of(node, outlook, outages);
+                    evaluate(net, &effects)
+                });
+                cases.push((outlook, best, worst));
+            }
             let possible = cases.iter().find(|(_, best, _)| best.liveness != MustHalt);
             let certain = cases.iter().find(|(_, _, worst)| worst.liveness == MustProgress);
             let (code, verdict, case) = match (finality, possible, certain) {
@@ -111,12 +109,12 @@ impl Analyzer<'_> {
             let on = node.map_or(String::new(), |node| {
                 format!(" on `{}`", self.plan.network.nodes[node].name)
             });
-            let (reason, causes) = (&reason.explanation, self.causes_suffix(outlook));
+            let causes = self.causes_suffix(outlook);
             let key = match expect.condition {
                 Condition::Tx { .. } => "expect.tx",
                 _ => "expect.finality",
             };
-            let message = format!("`{key}` {verdict}{on}: {reason}{causes}");
+            let message = format!("`{key}` {verdict}{on}: {}{causes}", reason.explanation);
             return self.report(step.index, code, message, help);
         }
     }
@@ -125,13 +123,15 @@ impl Analyzer<'_> {
     fn check_pace(&mut self, step: &Step, expect: &Expect, blocks: u64, within: Ms) {
         let outlook = self.sums.before(step.index);
         let at_full_pace = self.plan.network.block_time * blocks;
-        let time_on = |node| {
+        let mut needed = at_full_pace;
+        for node in self.subjects(expect) {
             let (net, effects) = self.side_of(node, &outlook, &outlook.certain);
-            time_at_reduced_pace(net, &effects, at_full_pace)
-        };
-        let needed = self.subjects(expect).into_iter().filter_map(time_on).max();
+            if let Some(time) = time_at_reduced_pace(net, &effects, at_full_pace) {
+                needed = needed.max(time);
+            }
+        }
         // Proposers are random, so the mean time is often exceeded.
-        if let Some(needed) = needed.filter(|needed| *needed > at_full_pace && *needed * 2 > within) {
+        if needed > at_full_pace && needed * 2 > within {
             let message = format!(
                 "`expect.progress` may fail: {blocks} blocks take about {needed}, because the slots of offline \
                  validators stay empty{}",

@@ -125,7 +125,10 @@ impl Analyzer<'_> {
 
     /// Checks that the chain is halted from the fault or validator change `of` until this `expect.halt`.
     pub(super) fn check_halt(&mut self, step: &Step, of: &str) {
-        let Some(cause) = self.find_earlier_step(of, step).filter(|_| self.model_known) else {
+        if !self.model_known {
+            return;
+        }
+        let Some(cause) = self.find_earlier_step(of, step) else {
             return;
         };
         let outlook_at = |index| self.outlook_before_expiry(of, Point::before(index));
@@ -137,11 +140,13 @@ impl Analyzer<'_> {
             .sums
             .concurrent_steps(step)
             .all(|index| outlook_at(index).liveness == MustProgress);
-        let (code, result) = match has_quorum {
-            true => (code::CONTRADICTION, "cannot pass"),
+        let (code, result) = if has_quorum {
+            (code::CONTRADICTION, "cannot pass")
+        } else if outlook.is_inherently_undetermined() {
             // The fault's step has that warning.
-            false if outlook.is_inherently_undetermined() => return,
-            false => (code::UNDETERMINED, "may fail"),
+            return;
+        } else {
+            (code::UNDETERMINED, "may fail")
         };
         let (reason, help) = if outlook.liveness == Undetermined {
             let help = "use faults that keep the nodes down or cut off until a `heal` step";

@@ -114,8 +114,11 @@ pub(super) fn find_outages<'a, 'n>(plan: &'a Plan, net_at: impl Fn(Point) -> &'n
     for (index, node) in plan.network.nodes.iter().enumerate() {
         if node.is_started_by_step() {
             let effects = vec![Effect::Down([index].into())];
-            let starts = |action: &Action| matches!(action, Action::Start { nodes } if nodes.contains(&node.name));
-            let interval = Interval::certain(Point::before(0), plan.find_step_end(0, starts));
+            let start = plan.find_step_end(
+                0,
+                |action| matches!(action, Action::Start { nodes } if nodes.contains(&node.name)),
+            );
+            let interval = Interval::certain(Point::before(0), start);
             outages.push(Outage::new(Cause::NotStarted(node), effects, interval));
         }
     }
@@ -148,11 +151,13 @@ fn fault_outages<'a>(plan: &Plan, net: &NetworkModel, fault: &'a Fault, lifetime
     for name in fault.targets.nodes() {
         by_end.entry(lifetime.on_target(name).ends).or_default().push(name);
     }
-    let part = |names: Vec<&NodeName>| {
+    let mut outages = Vec::new();
+    for names in by_end.into_values() {
         let interval = lifetime.on_target(names[0]);
-        outage(effects_of(plan, fault, &plan.target_indices::<Vec<_>>(names)), interval)
-    };
-    by_end.into_values().map(part).collect()
+        let targets: Vec<usize> = plan.target_indices(names);
+        outages.push(outage(effects_of(plan, fault, &targets), interval));
+    }
+    outages
 }
 
 /// Returns a fault's effects on the quorum, and `true` if they certainly apply (`false` if the targets may keep
@@ -165,15 +170,18 @@ fn planned_effects(plan: &Plan, net: &NetworkModel, fault: &Fault) -> (Vec<Effec
     if matches!(fault.targets, Targets::Nodes(_)) || targets.len() == 1 || effects.is_empty() {
         return (effects, !impact.may_stay_online());
     }
-    let halts_alone = |node: &usize| {
-        let others = (0..net.powers.len()).filter(|other| other != node).collect();
-        evaluate(net, &[Effect::Down(others)]).liveness == ExpectedLiveness::MustHalt
-    };
     // An isolated node is equivalent to a node that is down, unless it holds a quorum alone. A Byzantine node is
     // unresponsive at worst and harmless at best.
-    let is_certain = impact.takes_offline() || impact.cuts_links() && targets.iter().all(halts_alone);
+    let is_certain =
+        impact.takes_offline() || impact.cuts_links() && targets.iter().all(|node| halts_alone(net, *node));
     let among = targets.into_iter().collect();
     (vec![Effect::SomeDown { among, count: 1 }], is_certain)
+}
+
+/// Returns whether the chain must halt if only `node` is up.
+fn halts_alone(net: &NetworkModel, node: usize) -> bool {
+    let others = (0..net.powers.len()).filter(|other| *other != node).collect();
+    evaluate(net, &[Effect::Down(others)]).liveness == ExpectedLiveness::MustHalt
 }
 
 fn upgrade_outages<'a>(plan: &Plan, step: &Step, upgrade: &Upgrade) -> Vec<Outage<'a>> {
@@ -216,16 +224,17 @@ fn stranded_nodes(plan: &Plan, upgrade: &Upgrade) -> BTreeSet<usize> {
     if upgrade.proposal.is_none() {
         return BTreeSet::new();
     }
-    let before = |node: &str| plan.version_before(node, &upgrade.id);
-    let is_new = |node: &str| before(node) == Some(&upgrade.to);
+    let is_new = |node: &str| plan.version_before(node, &upgrade.id) == Some(&upgrade.to);
     // If only the configuration changes, no other node has it yet.
     let changes_binary = !upgrade.nodes().any(|node| is_new(node));
-    let nodes = plan.network.nodes.iter().enumerate();
-    let stays = |name: &String| upgrade.nodes().all(|node| node != name) && !(changes_binary && is_new(name));
-    nodes
-        .filter(|(_, node)| stays(&node.name) && !node.is_started_by_fault())
-        .map(|(index, _)| index)
-        .collect()
+    let mut stranded = BTreeSet::new();
+    for (index, node) in plan.network.nodes.iter().enumerate() {
+        let is_upgraded = upgrade.nodes().any(|name| *name == node.name) || changes_binary && is_new(&node.name);
+        if !is_upgraded && !node.is_started_by_fault() {
+            stranded.insert(index);
+        }
+    }
+    stranded
 }
 
 #[cfg(test)]

@@ -44,7 +44,8 @@ pub(super) fn has_known_block_time(plan: &Plan) -> bool {
 /// Returns the estimated times of all steps.
 pub(super) fn estimate_schedule(plan: &Plan) -> Vec<Schedule> {
     // After a step of unknown length, `now` is only a lower bound.
-    let (mut now, mut is_now_known) = (Ms(0), true);
+    let mut now = Ms(0);
+    let mut is_now_known = true;
     let mut schedule = Vec::new();
     for step in &plan.steps {
         let (start, is_known) = match &step.when {
@@ -55,7 +56,11 @@ pub(super) fn estimate_schedule(plan: &Plan) -> Vec<Schedule> {
             }
             Some(_) => (now, false),
         };
-        let length = estimate_length(plan, step, is_now_known.then_some(start)).filter(|_| is_known);
+        let length = if is_known {
+            estimate_length(plan, step, is_now_known.then_some(start))
+        } else {
+            None
+        };
         schedule.push(Schedule { start, length });
         if !step.background {
             now = start + length.unwrap_or_default();
@@ -77,7 +82,6 @@ fn time_of_height(plan: &Plan, height: u64) -> Option<Ms> {
 /// Returns how long a step takes on a healthy chain if it starts at `start`; `None` if either is unknown.
 fn estimate_length(plan: &Plan, step: &Step, start: Option<Ms>) -> Option<Ms> {
     let network = &plan.network;
-    let time_of = |blocks| time_of_blocks(plan, blocks);
     match &step.action {
         Action::Wait(time) => Some(*time),
         Action::Load(load) => load.duration,
@@ -89,9 +93,9 @@ fn estimate_length(plan: &Plan, step: &Step, start: Option<Ms>) -> Option<Ms> {
             // The step may wait for the end of the load.
             (Condition::Load { .. }, _) => None,
             (_, Window::Now | Window::Never) => Some(Ms(0)),
-            (Condition::Progress { blocks }, _) => time_of(*blocks),
+            (Condition::Progress { blocks }, _) => time_of_blocks(plan, *blocks),
             (Condition::Height(bounds), _) => Some(time_of_height(plan, bounds.at_least.unwrap_or(0))?.since(start?)),
-            (Condition::Tx { .. }, _) => time_of(TX_BLOCKS),
+            (Condition::Tx { .. }, _) => time_of_blocks(plan, TX_BLOCKS),
             (Condition::Finality(Finality::Advances(_)), _) => Some(network.epoch()? * FINALITY_EPOCHS),
             // An unknown length only turns off the warnings about faults that are too short.
             _ => None,

@@ -108,9 +108,12 @@ impl<'a> QuorumSums<'a> {
 
     /// Returns the outlook at `point` without the outages that `is_ignored` accepts.
     pub(super) fn without(&self, point: Point, is_ignored: impl Fn(&Outage<'_>) -> bool) -> Outlook {
-        self.assuming(point, |outage| match is_ignored(outage) {
-            true => Activity::Inactive,
-            false => outage.activity(point),
+        self.assuming(point, |outage| {
+            if is_ignored(outage) {
+                Activity::Inactive
+            } else {
+                outage.activity(point)
+            }
         })
     }
 
@@ -204,11 +207,15 @@ impl<'a> QuorumSums<'a> {
 
     /// Returns the names of the unstarted validators among the outages with these indices.
     pub(super) fn not_started(&self, outages: &[usize]) -> Vec<&'a str> {
-        let name = |index: &usize| match self.outages[*index].cause {
-            Cause::NotStarted(node) if self.plan.ever_validates(node) => Some(node.name.as_str()),
-            _ => None,
-        };
-        outages.iter().filter_map(name).collect()
+        let mut names = Vec::new();
+        for index in outages {
+            if let Cause::NotStarted(node) = self.outages[*index].cause
+                && self.plan.ever_validates(node)
+            {
+                names.push(node.name.as_str());
+            }
+        }
+        names
     }
 
     /// Returns the outlook at `point`, after `further_changes` more voting power changes.
