@@ -59,13 +59,15 @@ pub(crate) fn read_lineage(source: &Source, out: &mut Vec<Problem>) -> Option<Ve
         && let Some(base) = base_path(name, text)
     {
         let real = std::fs::canonicalize(&base.value).ok();
-        let is_base = |(name, _): &(String, String)| Path::new(name).canonicalize().ok() == real;
+        let is_cycle = files
+            .iter()
+            .any(|(name, _)| Path::new(name).canonicalize().ok() == real);
         let (message, help) = match text::read(&base, MAX_TOML) {
             Err(error) => (
                 format!("cannot read {}: {error}", base.display()),
                 "a relative path starts at the directory of the file that contains it",
             ),
-            Ok(_) if files.iter().any(is_base) => ("this scenario extends itself".to_owned(), "remove `extends`"),
+            Ok(_) if is_cycle => ("this scenario extends itself".to_owned(), "remove `extends`"),
             Ok(_) if files.len() > MAX_BASES => (
                 format!("a scenario can have at most {MAX_BASES} base files"),
                 "merge some of them",
@@ -115,24 +117,21 @@ pub(crate) fn extend_services<'a>(root: &mut DeTable<'a>, source: &'a Source) ->
 }
 
 fn include_service<'a>(name: &At<String>, source: &'a Source) -> Result<&'a Source, Box<Problem>> {
-    let problem = |message| Problem::new(code::EXTENDS, &name.at, message).label("unknown definition");
-    if raw::Chain::is_path(name) {
+    let (message, help) = if raw::Chain::is_path(name) {
         let path = source.resolve(name, &name.at);
-        let help = "a relative path starts at the directory of the file that contains it";
-        let unreadable = |error| {
-            problem(format!("cannot read {}: {error}", source.shown(&path).display()))
-                .help(help)
-                .into()
-        };
-        return source.include(&path, MAX_TOML).map_err(unreadable);
-    }
-    match BUILTIN_SERVICES.iter().find(|(known, _)| *known == name.value) {
-        Some((name, text)) => Ok(source.include_builtin(name, text)),
-        None => {
-            let help = did_you_mean(name, BUILTIN_SERVICES.map(|(known, _)| known));
-            Err(problem(format!("unknown built-in service \"{name}\""))
-                .help(help)
-                .into())
+        match source.include(&path, MAX_TOML) {
+            Ok(file) => return Ok(file),
+            Err(error) => (
+                format!("cannot read {}: {error}", source.shown(&path).display()),
+                "a relative path starts at the directory of the file that contains it".to_owned(),
+            ),
         }
-    }
+    } else if let Some((name, text)) = BUILTIN_SERVICES.iter().find(|(known, _)| *known == name.value) {
+        return Ok(source.include_builtin(name, text));
+    } else {
+        let help = did_you_mean(name, BUILTIN_SERVICES.map(|(known, _)| known));
+        (format!("unknown built-in service \"{name}\""), help)
+    };
+    let problem = Problem::new(code::EXTENDS, &name.at, message).label("unknown definition");
+    Err(problem.help(help).into())
 }

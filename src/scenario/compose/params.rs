@@ -47,11 +47,12 @@ impl Values {
                         .insert(secrets::reference(&format!("{label}:json")), value.clone());
                 }
             }
-            match is_secret(&entry.0) {
-                true => values
-                    .secret
-                    .extend(entry.0.env.value().map(|variable| (name, variable))),
-                false => values.public.extend(entry.0.default.value().map(|value| (name, value))),
+            if is_secret(&entry.0) {
+                if let Some(variable) = entry.0.env.value() {
+                    values.secret.insert(name, variable);
+                }
+            } else if let Some(value) = entry.0.default.value() {
+                values.public.insert(name, value);
             }
         }
         values
@@ -93,12 +94,11 @@ fn is_credential(name: &str, parameter: &Parameter, value: &str) -> bool {
 }
 
 fn type_of(parameter: &Parameter) -> ParameterType {
-    let inferred = || ParameterType::of(parameter.default.as_ref()?);
-    parameter
-        .r#type
-        .value()
-        .or_else(inferred)
-        .unwrap_or(ParameterType::String)
+    if let Some(declared) = parameter.r#type.value() {
+        return declared;
+    }
+    let inferred = parameter.default.as_ref().and_then(|value| ParameterType::of(value));
+    inferred.unwrap_or(ParameterType::String)
 }
 
 /// CI systems define a variable that has no value as empty.
@@ -156,10 +156,11 @@ pub(super) fn assign(root: &mut DeTable<'_>, assignments: &Assignments, out: &mu
             remove_from_matrix(root, &name);
         }
         let kind = type_of(parameter);
-        let variable = parameter.env.value().filter(|_| assigned.is_none());
-        let given = assigned
-            .or_else(|| read_variable(parameter))
-            .map(|text| parse(&text, kind));
+        let (text, variable) = match assigned {
+            Some(text) => (Some(text), None),
+            None => (read_variable(parameter), parameter.env.value()),
+        };
+        let given = text.map(|text| parse(&text, kind));
         let mut table = json!({ "type": kind.as_str() });
         let is_given = given.is_some();
         let Some(value) = given.or(parameter.default.value()).map(restore) else {
@@ -342,10 +343,11 @@ pub(super) fn to_toml(value: &Value, span: &Span) -> Spanned<DeValue<'static>> {
         Value::Number(number) => raw::to_number(&number.to_string()),
         Value::Array(list) => DeValue::Array(list.iter().map(|element| to_toml(element, span)).collect()),
         Value::Object(table) => {
-            let entry = |(key, value): (&String, &Value)| {
-                (Spanned::new(span.clone(), key.clone().into()), to_toml(value, span))
-            };
-            DeValue::Table(table.iter().map(entry).collect())
+            let mut converted = DeTable::new();
+            for (key, value) in table {
+                converted.insert(Spanned::new(span.clone(), key.clone().into()), to_toml(value, span));
+            }
+            DeValue::Table(converted)
         }
     };
     Spanned::new(span.clone(), converted)

@@ -95,10 +95,11 @@ impl Substitution<'_> {
         }
         match value.get_mut() {
             DeValue::Table(table) => self.visit_table(table),
-            DeValue::Array(list) => list
-                .as_mut()
-                .iter_mut()
-                .for_each(|element| self.visit(element, is_shell)),
+            DeValue::Array(list) => {
+                for element in list.as_mut() {
+                    self.visit(element, is_shell);
+                }
+            }
             DeValue::String(text) if !self.is_any_text() && text.contains("{%") => {
                 let text = text.to_string();
                 if let Some(rendered) = self.render_statements(&text, &at) {
@@ -126,8 +127,8 @@ impl Substitution<'_> {
             restored = restored.replace(reference, credential);
         }
         // Only the process that uses a parameter with `secret = true` gets its value.
-        let is_secret = |name: &str| self.values.secret.values().any(|variable| variable == name);
-        if secrets::referenced_variables(&restored).any(is_secret) {
+        if secrets::referenced_variables(&restored).any(|name| self.values.secret.values().any(|secret| secret == name))
+        {
             return restored;
         }
         secrets::restore(&restored)
@@ -216,10 +217,10 @@ impl Substitution<'_> {
             self.report_variable(expression, variable, span);
             return None;
         }
-        let secret = inner
-            .strip_prefix("params.")
-            .and_then(|name| self.values.secret.get(name));
-        if let Some(variable) = secret.filter(|_| self.is_env() || self.is_logged_text() || self.is_mnemonic()) {
+        if let Some(name) = inner.strip_prefix("params.")
+            && let Some(variable) = self.values.secret.get(name)
+            && (self.is_env() || self.is_logged_text() || self.is_mnemonic())
+        {
             return Some(secrets::reference(variable).into());
         }
         if self.is_any_text() && !Templates::of_text(expression).read("params") || self.inserted > MAX_INSERTED {
@@ -317,12 +318,11 @@ fn find_shell_variable(text: &str) -> Option<&str> {
 
 /// Returns whether a command line passes a script to a shell, with a flag such as `-c` or `-ec`.
 fn has_shell_flag(command: &DeValue<'_>) -> bool {
-    let is_flag = |word: &str| {
-        word.strip_prefix('-')
-            .is_some_and(|flags| flags.trim_matches(['e', 'u', 'x', 'l']) == "c")
-    };
     match command {
-        DeValue::String(text) => text.split_whitespace().any(is_flag),
+        DeValue::String(text) => text
+            .split_whitespace()
+            .filter_map(|word| word.strip_prefix('-'))
+            .any(|flags| flags.trim_matches(['e', 'u', 'x', 'l']) == "c"),
         DeValue::Array(words) => words.iter().any(|word| has_shell_flag(word.get_ref())),
         _ => false,
     }

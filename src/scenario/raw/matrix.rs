@@ -50,14 +50,14 @@ struct Axis<'i> {
 /// seeds. An invalid matrix is reported and ignored, so the rest of the file is still checked.
 pub(crate) fn cases<'i>(mut root: DeTable<'i>, seed: Option<u64>, out: &mut Vec<Problem>) -> Vec<Case<'i>> {
     let matrix = root.remove_entry("matrix");
-    let base_case = |root| Case {
+    let mut cases = vec![Case {
         suffix: String::new(),
         values: IndexMap::new(),
         choices: IndexMap::new(),
         root,
-    };
+    }];
     let Some((key, value)) = matrix else {
-        return vec![base_case(root)];
+        return cases;
     };
     let mut axes = Vec::new();
     let before = out.len();
@@ -70,18 +70,16 @@ pub(crate) fn cases<'i>(mut root: DeTable<'i>, seed: Option<u64>, out: &mut Vec<
         let at = entry.key;
         axes.push(Axis { key, at, values });
     }
-    check(&root, &key.span(), &axes, out);
+    check(&cases[0].root, &key.span(), &axes, out);
     if out.len() > before {
-        return vec![base_case(root)];
+        return cases;
     }
     axes.retain(|axis| axis.key != "seed" || seed.is_none());
-    let mut cases = vec![base_case(root)];
     for axis in &axes {
-        let with = |case: &Case<'i>| -> Vec<Case<'i>> {
-            let values = axis.values.iter();
-            values.map(|value| case.with_value(axis, value)).collect()
-        };
-        cases = cases.iter().flat_map(with).collect();
+        cases = cases
+            .iter()
+            .flat_map(|case| axis.values.iter().map(|value| case.with_value(axis, value)))
+            .collect();
     }
     // Different values can produce the same suffix, so number the duplicates.
     let mut names = BTreeSet::new();
@@ -129,22 +127,14 @@ impl<'i> Case<'i> {
 /// Validates the structure of `[matrix]`. Whether its keys and values are valid in a scenario is checked later, when
 /// each run is parsed.
 fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Vec<Problem>) {
-    let is_empty = axes.is_empty() && out.is_empty();
-    let mut report = |at: &Range<usize>, message: String, help: &str| {
-        out.push(
-            Problem::new(code::MATRIX, at, message)
-                .label("in this matrix")
-                .help(help),
-        );
-    };
     let example = "for example `version = [\"0.38.17\", \"0.38.26\"]`, `validators = [4, 7]`, `seed = [1, 2, 3]`";
-    if is_empty {
-        report(key, "this matrix has no values".into(), example);
+    if axes.is_empty() && out.is_empty() {
+        report(key, "this matrix has no values".into(), example, out);
     }
     // The search for duplicates below is quadratic.
     if axes.len() > MAX_KEYS {
         let message = format!("the matrix has {} keys, but the maximum is {MAX_KEYS}", axes.len());
-        return report(key, message, "move the keys that have one value out of the matrix");
+        return report(key, message, "move the keys that have one value out of the matrix", out);
     }
     let runs = axes
         .iter()
@@ -153,7 +143,7 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
     if runs > MAX_RUNS {
         let help = "remove some values, or split the matrix across several files";
         let message = format!("the matrix expands to {runs} runs, but the maximum is {MAX_RUNS}");
-        return report(key, message, help);
+        return report(key, message, help, out);
     }
     let groups = root
         .get("network")
@@ -163,21 +153,21 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
         // Tables are inserted and dropped recursively.
         if key.split('.').count() > MAX_KEYS {
             let message = format!("a matrix key may have at most {MAX_KEYS} dot-separated parts");
-            report(at, message, example);
+            report(at, message, example, out);
         }
         if values.is_empty() {
             let help = "add at least one value, or remove the key";
-            report(at, format!("matrix key `{key}` has no values"), help);
+            report(at, format!("matrix key `{key}` has no values"), help, out);
         }
         if axes[..index].iter().any(|other| other.key == *key) {
             let help = "a quoted \"a.b\" and a nested a.b are the same key";
-            report(at, format!("duplicate matrix key `{key}`"), help);
+            report(at, format!("duplicate matrix key `{key}`"), help, out);
         }
         let json_values: Vec<serde_json::Value> = values.iter().map(|value| to_json(value.get_ref())).collect();
         if let Some(duplicate) = (1..json_values.len()).find(|at| json_values[..*at].contains(&json_values[*at])) {
             let help = "to run the same combination several times, use `trialnet run --repeat N`";
             let message = format!("duplicate matrix value {}", json_values[duplicate]);
-            report(&values[duplicate].span(), message, help);
+            report(&values[duplicate].span(), message, help, out);
         }
         if let Some(name) = key.strip_prefix("params.")
             && root
@@ -185,16 +175,26 @@ fn check(root: &DeTable<'_>, key: &Range<usize>, axes: &[Axis<'_>], out: &mut Ve
                 .and_then(|params| params.get_ref().get(name))
                 .is_none()
         {
-            report(at, format!("unknown parameter `{name}`"), "declare it in `[params]`");
+            report(
+                at,
+                format!("unknown parameter `{name}`"),
+                "declare it in `[params]`",
+                out,
+            );
         }
         let group = key.strip_prefix("groups.").and_then(|rest| rest.split('.').next());
         if let (Some(group), Some(groups)) = (group, groups)
             && !groups.contains_key(group)
         {
             let help = did_you_mean(group, groups.keys().map(|key| key.get_ref().as_ref()));
-            report(at, format!("unknown group `{group}`"), &help);
+            report(at, format!("unknown group `{group}`"), &help, out);
         }
     }
+}
+
+fn report(at: &Range<usize>, message: String, help: &str, out: &mut Vec<Problem>) {
+    let problem = Problem::new(code::MATRIX, at, message).label("in this matrix");
+    out.push(problem.help(help));
 }
 
 /// Inserts a value at a dotted key, replacing any existing value.

@@ -57,8 +57,10 @@ pub(crate) fn split_networks<'i>(mut root: DeTable<'i>, out: &mut Vec<Problem>) 
         out.push(problem.help("give each network a name: `[networks.hub]`, `[networks.zone]`"));
         return Vec::new();
     }
-    let split = |entry: &Input<'_, 'i>| {
-        let (mut document, mut network) = (root.clone(), entry.value.clone());
+    let mut documents = Vec::new();
+    for entry in &entries {
+        let mut document = root.clone();
+        let mut network = entry.value.clone();
         if let DeValue::Table(network) = &mut network {
             for (key, value) in OWN_TABLES.iter().filter_map(|key| network.remove_entry(*key)) {
                 // Remove first, because `insert` would keep the old key's span.
@@ -68,7 +70,7 @@ pub(crate) fn split_networks<'i>(mut root: DeTable<'i>, out: &mut Vec<Problem>) 
         }
         let key = Spanned::new(entry.key.clone(), Cow::Borrowed("network"));
         document.insert(key, Spanned::new(entry.at.clone(), network));
-        (At::new(&entry.key, entry.name.to_owned()), document)
-    };
-    entries.iter().map(split).collect()
+        documents.push((At::new(&entry.key, entry.name.to_owned()), document));
+    }
+    documents
 }

@@ -215,7 +215,8 @@ fn report_syntax_errors(source: &str, errors: &[toml::de::Error], out: &mut Vec<
         .collect();
     found.sort_by_key(|(span, _)| span.start);
     let unclosed = found.iter().any(|(_, message)| message.starts_with("unclosed"));
-    let (mut lines, mut line_end) = (0, 0);
+    let mut lines = 0;
+    let mut line_end = 0;
     for (span, message) in found {
         if lines == 5 || (unclosed && lines == 1) {
             break;

@@ -166,12 +166,13 @@ pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static
     let name = entry.name;
     let message = format!("unknown key `{name}` in {title}");
     let mut problem = Problem::new(code::UNKNOWN_KEY, &entry.key, message).label("unknown key");
-    let is_misplaced = |(table, key, _): &&(&str, &str, &str)| *table == title && (key.is_empty() || *key == name);
-    if let Some((.., advice)) = MISPLACED.iter().find(is_misplaced) {
-        return problem.help(*advice);
+    for (table, key, advice) in MISPLACED {
+        if *table == title && (key.is_empty() || *key == name) {
+            return problem.help(*advice);
+        }
     }
-    let has_key = |wanted: &str| known.iter().any(|(key, _)| *key == wanted);
-    if has_key("statistic")
+    let keys: Vec<&'static str> = known.iter().map(|(key, _)| *key).collect();
+    if keys.contains(&"statistic")
         && let Some(statistic) = statistic_named_by(name)
     {
         problem.meant_key = Some("statistic");
@@ -180,7 +181,7 @@ pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static
         ));
     }
     // This is `expect.tx`, whose title is that of the step.
-    if title == "`tx`" && has_key("of") && ["fails", "code", "error"].contains(&name) {
+    if title == "`tx`" && keys.contains(&"of") && ["fails", "code", "error"].contains(&name) {
         return problem.help(EXPECT_REJECTION);
     }
     if title == "a step" && ACTION_KEYS.contains(&name) {
@@ -189,28 +190,19 @@ pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static
             "`{name}` is a key of the step's action: put it inside the action's braces"
         ));
     }
-    let keys: Vec<&'static str> = known.iter().map(|(key, _)| *key).collect();
-    let is_action = known
+    let is_action = keys
         .iter()
-        .any(|(key, _)| ["nodes", "for", "within", "timeout", "node"].contains(key));
+        .any(|key| ["nodes", "for", "within", "timeout", "node"].contains(key));
     if is_action && STEP_KEYS.contains(&name) {
         return problem.help(format!("`{name}` is a key of the step: put it on a line of its own"));
     }
-    let mut guesses = GUESSES.iter().filter(|(guesses, _)| guesses.contains(&name));
-    let guessed = guesses.find(|(_, key)| keys.contains(key)).map(|(_, key)| *key);
-    let mut conditions = CONDITIONS.into_iter().filter(|_| title == "a step");
-    let condition = conditions.find(|key| key.trim_prefix("expect.") == name.trim_prefix("expect_"));
-    let part = name
-        .rsplit('_')
-        .find_map(|word| keys.iter().copied().find(|key| *key == word));
-    let mut candidates = Vec::from_iter(guessed.or(condition).or_else(|| nearest(name, &keys)).or(part));
+    let mut candidates = Vec::from_iter(guess_key(name, title, &keys));
     // The list of a small table says more than a guess.
-    for related in find_related(name, known)
-        .into_iter()
-        .filter(|_| keys.len() > MAX_LISTED)
-    {
-        if candidates.len() < 3 && !candidates.contains(&related) {
-            candidates.push(related);
+    if keys.len() > MAX_LISTED {
+        for related in find_related(name, known) {
+            if candidates.len() < 3 && !candidates.contains(&related) {
+                candidates.push(related);
+            }
         }
     }
     problem.meant_key = candidates.first().copied();
@@ -223,6 +215,28 @@ pub(super) fn unknown_key(entry: &Input<'_, '_>, title: &str, known: &[(&'static
         [only] => format!("did you mean `{only}`?"),
         [first, others @ ..] => format!("did you mean `{first}`? See also `{}`", others.join("` and `")),
     })
+}
+
+/// Returns the key that the unknown key `name` most likely means, in the table with this `title` and these `keys`.
+fn guess_key(name: &str, title: &str, keys: &[&'static str]) -> Option<&'static str> {
+    if let Some((_, key)) = GUESSES
+        .iter()
+        .find(|(guesses, key)| guesses.contains(&name) && keys.contains(key))
+    {
+        return Some(key);
+    }
+    if title == "a step"
+        && let Some(condition) = CONDITIONS
+            .into_iter()
+            .find(|key| key.trim_prefix("expect.") == name.trim_prefix("expect_"))
+    {
+        return Some(condition);
+    }
+    if let Some(key) = nearest(name, keys) {
+        return Some(key);
+    }
+    name.rsplit('_')
+        .find_map(|word| keys.iter().copied().find(|key| *key == word))
 }
 
 /// Returns the keys whose documentation has the words of `name`, unless so many have them that they say nothing.

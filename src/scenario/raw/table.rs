@@ -74,8 +74,13 @@ impl PresentKeys {
 
     /// Returns each of `keys` that the table contains, with its span, in file order.
     pub(crate) fn among<'k>(&self, keys: &[&'k str]) -> Vec<(&'k str, &Span)> {
-        let known = |key: &String| keys.iter().copied().find(|known| known == key);
-        self.0.iter().filter_map(|(key, at)| Some((known(key)?, at))).collect()
+        let mut found = Vec::new();
+        for (key, at) in &self.0 {
+            if let Some(known) = keys.iter().find(|known| *known == key) {
+                found.push((*known, at));
+            }
+        }
+        found
     }
 
     /// Returns the first key of the table that is not one of `keys`, with its span.

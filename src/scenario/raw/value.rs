@@ -144,7 +144,6 @@ impl<T: Read> Read for Vec<At<T>> {
 
 impl Read for Ms {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
-        let missing_unit = || format!("missing unit in duration `{}`", from.name);
         let (message, help) = match from.value {
             DeValue::String(text) => {
                 let reason = match parse_duration(text) {
@@ -159,12 +158,12 @@ impl Read for Ms {
             }
             DeValue::Integer(number) => {
                 let help = format!("write `{} = \"{number}s\"` for seconds, or \"{number}ms\"", from.name);
-                (missing_unit(), help)
+                (format!("missing unit in duration `{}`", from.name), help)
             }
             DeValue::Float(number) => {
                 let millis = (number.as_str().parse::<f64>().unwrap_or(1.0) * 1000.0).round();
                 let help = format!("write `{} = \"{millis}ms\"` for {number} seconds", from.name);
-                (missing_unit(), help)
+                (format!("missing unit in duration `{}`", from.name), help)
             }
             DeValue::Table(_) if from.name == "wait" => {
                 let help = "write `wait = \"5s\"`, or wait for a condition with `expect.height = { at_least = 10 }`";
@@ -326,10 +325,14 @@ pub(crate) fn values<T: Clone>(list: Option<&At<Vec<At<T>>>>) -> Vec<T> {
 impl<T: Read> Read for Named<T> {
     fn read(from: &Input<'_, '_>, out: &mut Vec<Problem>) -> Option<Self> {
         let entries = from.table(&format!("`{}`", from.name), out)?;
-        let read = |entry: &Input<'_, '_>| Some((At::new(&entry.key, entry.name.to_owned()), entry.read(out)?));
-        let entries: Vec<Option<_>> = entries.iter().map(read).collect();
+        let mut named = Vec::new();
+        for entry in &entries {
+            if let Some(value) = entry.read(out) {
+                named.push((At::new(&entry.key, entry.name.to_owned()), value));
+            }
+        }
         // Reject a partial table, because every reference to a dropped name would cause a follow-on error.
-        entries.into_iter().collect::<Option<_>>().map(Self)
+        (named.len() == entries.len()).then_some(Self(named))
     }
 
     fn schema(definitions: &mut Definitions) -> Value {
