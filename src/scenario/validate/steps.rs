@@ -65,7 +65,10 @@ pub(super) fn validate_steps<'a>(
     out: &mut Reporter<'_>,
 ) -> (CheckedSteps<'a>, Timeline) {
     let mut steps = CheckedSteps::new(net, settings);
-    steps.net.plan.network.latency = (raw.network.as_ref()).and_then(|network| validate_latency(&steps, network, out));
+    steps.net.plan.network.latency = raw
+        .network
+        .as_ref()
+        .and_then(|network| validate_latency(&steps, network, out));
     let mut timeline = Timeline::new(net);
     let load = raw.load.as_ref().and_then(|load| {
         let ctx = steps.context(0, "load", &load.key);
@@ -80,10 +83,16 @@ pub(super) fn validate_steps<'a>(
     }
     let differing = raw.network.as_ref().and_then(|network| network.differing.as_ref());
     let has_history = steps.net.plan.network.differences.iter().any(|way| way.is_history());
-    if let Some(key) = differing.filter(|_| has_history && steps.rejected_actions.is_empty()) {
+    if let Some(key) = differing
+        && has_history
+        && steps.rejected_actions.is_empty()
+    {
         // The chaos phase reports the errors.
         let mut ignored = Reporter::new(out.source, out.options);
-        let chaos = (raw.chaos.as_ref()).and_then(|chaos| validate_chaos(&steps, chaos, &mut ignored));
+        let chaos = raw
+            .chaos
+            .as_ref()
+            .and_then(|chaos| validate_chaos(&steps, chaos, &mut ignored));
         let ctx = steps.context(tables.len(), "differing", &key.key);
         let mut generated = closing_steps(&ctx, &timeline, chaos.as_ref(), &key.key, out);
         generated.extend(history_steps(&steps.net.plan, timeline.elapsed));
@@ -169,7 +178,10 @@ fn validate_step(
     if change.is_none() {
         require_action_needs(ctx, &action, out)?;
     }
-    let during = (step.during.as_ref()).and_then(|id| validate_during(ctx, timeline, id, &action, out));
+    let during = step
+        .during
+        .as_ref()
+        .and_then(|id| validate_during(ctx, timeline, id, &action, out));
     let id = match &action {
         Action::Fault(_)
         | Action::Load(_)
@@ -238,10 +250,10 @@ fn validate_when(
             trigger::validate_trigger(ctx, timeline, when, out)?.into(),
         ));
     }
-    let has = |key: &str| when.present.has(key);
-    let on_upgrade = when.present.has_any(&["progress_of", "nodes_done"]);
-    let message = match (has("height"), has("within"), has("after")) {
-        (false, _, false) if has("progress_of") && has("nodes_done") => {
+    let present = &when.present;
+    let on_upgrade = present.has_any(&["progress_of", "nodes_done"]);
+    let message = match (present.has("height"), present.has("within"), present.has("after")) {
+        (false, _, false) if present.has("progress_of") && present.has("nodes_done") => {
             return validate_when_upgraded(ctx, timeline, when, out);
         }
         _ if on_upgrade => "`progress_of` and `nodes_done` must be used together, and allow only `within` beside them",
@@ -260,7 +272,7 @@ fn validate_when(
             return Some(StartCondition::After(after));
         }
         (false, true, _) => "`within` requires `height`, `progress_of` or an event such as `log`",
-        (false, false, false) if when.present.0.is_empty() => "this `when` has no condition",
+        (false, false, false) if present.0.is_empty() => "this `when` has no condition",
         (false, false, false) => return None,
         (true, _, true) => "`height` and `after` are mutually exclusive",
     };

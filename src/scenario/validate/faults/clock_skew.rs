@@ -29,7 +29,8 @@ inventory::submit!(FaultType {
 impl FaultTable for Skew {
     fn lower(&self, step: &FaultStep<'_>, out: &mut Reporter<'_>) -> Option<Lowered> {
         if !step.has("offset") && !step.has("drift") {
-            let (message, help) = ("`clock_skew` requires `offset` or `drift`", "write `offset = \"1m\"`");
+            let message = "`clock_skew` requires `offset` or `drift`";
+            let help = "write `offset = \"1m\"`";
             return out.reject(code::MISSING_KEY, step.span(), message, "no skew", help);
         }
         if step.net.serves_rpc_over_tls() {
@@ -37,13 +38,15 @@ impl FaultTable for Skew {
             let help = "the probe reads a node's clock over plain HTTP; name such a port `rpc`, or remove this step";
             return out.reject_on_chain(step.span(), message, help);
         }
-        let (mut skew, mut parts) = (ClockSkew::default(), Vec::new());
+        let mut skew = ClockSkew::default();
+        let mut parts = Vec::new();
         if let Some(offset) = &self.offset {
-            skew.offset_ms = parse_offset(offset).or_else(|| {
+            let Some(offset_ms) = parse_offset(offset) else {
                 let message = format!("`offset` must be a duration between 200ms and ten years, found \"{offset}\"");
                 let help = "write \"1m\" for a clock that is ahead, or \"-1m\" for one that is behind";
-                out.reject(code::OUT_OF_RANGE, &offset.at, message, "invalid offset", help)
-            })?;
+                return out.reject(code::OUT_OF_RANGE, &offset.at, message, "invalid offset", help);
+            };
+            skew.offset_ms = offset_ms;
             parts.push(format_offset(skew.offset_ms));
         }
         if let Some(drift) = &self.drift {

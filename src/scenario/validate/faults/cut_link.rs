@@ -25,7 +25,9 @@ impl FaultTable for CutLink {
         let between = self.between.as_ref()?;
         if let [first, second] = &between[..] {
             for (one, other) in [(first, second), (second, first)] {
-                if let Some(service) = find_client(step, one).filter(|_| !other.is_empty()) {
+                if let Some(service) = find_client(step, one)
+                    && !other.is_empty()
+                {
                     return cut_off(service, Some(other), out);
                 }
             }

@@ -137,16 +137,24 @@ impl Delay {
         out: &mut Reporter<'_>,
     ) -> Option<Lowered> {
         let members = resolve_regions(step, regions, out);
-        let (latencies, members) = (resolve_latencies(regions, table, out)?, members?);
-        let listed = |node: &NodeName| members.iter().position(|region| region.contains(node));
-        let validators: BTreeMap<NodeName, NodeName> = (step.net.plan.double_signers())
-            .map(|(signer, validator)| (step.net.name(signer), step.net.name(validator)))
-            .collect();
+        let latencies = resolve_latencies(regions, table, out)?;
+        let members = members?;
+        let mut region_of = BTreeMap::new();
+        for (region, nodes) in members.iter().enumerate() {
+            for node in nodes {
+                region_of.entry(node.clone()).or_insert(region);
+            }
+        }
         // An unlisted double signer is in the region of its validator.
-        let region = |node: &NodeName| listed(node).or_else(|| listed(validators.get(node)?));
+        for (signer, validator) in step.net.plan.double_signers() {
+            if let Some(&region) = region_of.get(&step.net.name(validator)) {
+                region_of.entry(step.net.name(signer)).or_insert(region);
+            }
+        }
         let mut links: BTreeMap<Ms, Vec<(NodeName, NodeName)>> = BTreeMap::new();
         for link in step.net.plan.links_of(&step.net.all_nodes()) {
-            if let (Some(one), Some(other)) = (region(&link.0), region(&link.1))
+            if let Some(&one) = region_of.get(&link.0)
+                && let Some(&other) = region_of.get(&link.1)
                 && let Some(&latency @ Ms(1..)) = latencies.get(&(one.min(other), one.max(other)))
             {
                 links.entry(latency).or_default().push(link);
@@ -158,9 +166,11 @@ impl Delay {
             return out.reject(code::EMPTY_SELECTION, &regions.at, message, "no matching links", help);
         };
         let jitter = self.jitter(min, out)?;
-        let delay = |(latency, pairs)| Disruption::Link(LinkSet::Pairs(pairs), Impairment::Delay { latency, jitter });
+        let disruptions = links
+            .into_iter()
+            .map(|(latency, pairs)| Disruption::Link(LinkSet::Pairs(pairs), Impairment::Delay { latency, jitter }));
         Some(Lowered {
-            disruptions: links.into_iter().map(delay).collect(),
+            disruptions: disruptions.collect(),
             description: describe(min, max, jitter),
             ..Lowered::default()
         })
@@ -242,20 +252,22 @@ fn reject<T>(span: &Span, message: &str, help: &str, out: &mut Reporter<'_>) -> 
 /// Returns the region pairs that a key such as `eu-us` can denote. There may be several, because region names can
 /// contain dashes.
 fn matching_pairs(names: &[&str], pair: &str) -> Vec<RegionPair> {
-    let region = |name: &str| names.iter().position(|known| *known == name);
-    let split = |(at, _): (usize, &str)| {
-        let (one, other) = (region(&pair[..at])?, region(&pair[at + 1..])?);
-        Some((one.min(other), one.max(other)))
-    };
-    pair.match_indices('-').filter_map(split).collect()
+    let mut pairs = Vec::new();
+    for (at, _) in pair.match_indices('-') {
+        if let Some(one) = names.iter().position(|name| *name == &pair[..at])
+            && let Some(other) = names.iter().position(|name| *name == &pair[at + 1..])
+        {
+            pairs.push((one.min(other), one.max(other)));
+        }
+    }
+    pairs
 }
 
 /// Returns every pair of distinct regions, with its key in the `latency` table, such as `eu-us`.
 fn all_pairs(names: &[&str]) -> impl Iterator<Item = (RegionPair, String)> {
-    let pair = |(a, b): RegionPair| ((a, b), format!("{}-{}", names[a], names[b]));
     (0..names.len())
         .flat_map(|a| (a + 1..names.len()).map(move |b| (a, b)))
-        .map(pair)
+        .map(|(a, b)| ((a, b), format!("{}-{}", names[a], names[b])))
 }
 
 #[cfg(test)]

@@ -37,12 +37,16 @@ impl FaultTable for DiskFill {
             .stressor()
             .and_then(|stress| stress.fill)
             .map_or(0, |fill| fill.size);
-        let limit = |(target, name)| (name, step.net.plan.resources(target).memory_limit.as_deref());
-        let limits: Vec<_> = step.net.plan.target_names().enumerate().map(limit).collect();
+        let plan = &step.net.plan;
+        let limits: Vec<_> = plan
+            .target_names()
+            .enumerate()
+            .map(|(target, name)| (name, plan.resources(target).memory_limit.as_deref()))
+            .collect();
         let too_small = limits.iter().find_map(|&(name, limit)| {
             (fault.targets.nodes().contains(name) && Quantity::parse(limit?)?.bytes() <= size).then_some((name, limit?))
         });
-        let (message, label, help) = if step.net.plan.network.persistence != Persistence::Memory {
+        let (message, label, help) = if plan.network.persistence != Persistence::Memory {
             (
                 "`disk_fill` requires a size-limited volume; the targets' volumes may share the cluster node's disk"
                     .to_owned(),

@@ -26,11 +26,12 @@ impl FaultTable for Dns {
         let result = match answer.as_str() {
             "servfail" => DnsResult::ServerFailure,
             "timeout" => DnsResult::Timeout,
-            address => DnsResult::Address(address.parse().ok().or_else(|| {
+            address if let Ok(address) = address.parse() => DnsResult::Address(address),
+            _ => {
                 let message = format!("invalid value \"{answer}\" for `answer`");
                 let help = "write \"servfail\", \"timeout\", or an IPv4 address such as \"192.0.2.1\"";
-                out.reject(code::UNKNOWN_VALUE, &answer.at, message, "unknown answer", help)
-            })?),
+                return out.reject(code::UNKNOWN_VALUE, &answer.at, message, "unknown answer", help);
+            }
         };
         let mut names = vec!["*".to_owned()];
         if let Some(given) = &self.names {
@@ -69,6 +70,9 @@ impl FaultTable for Dns {
 }
 
 fn is_label(label: &str) -> bool {
-    let is_allowed = |char: char| char.is_ascii_alphanumeric() || "-_*".contains(char);
-    (1..=63).contains(&label.len()) && label.chars().all(is_allowed) && !label.contains("**")
+    (1..=63).contains(&label.len())
+        && label
+            .chars()
+            .all(|char| char.is_ascii_alphanumeric() || "-_*".contains(char))
+        && !label.contains("**")
 }

@@ -52,34 +52,25 @@ impl FaultTable for Stress {
     /// Checks that each target's memory limit exceeds the memory that this fault and other active faults may allocate.
     fn check(&self, step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) {
         let Some(memory) = &self.memory else { return };
-        let allocated = |fault: &Fault| {
-            fault
-                .stressor()
-                .map_or(0, |stress| stress.memory + stress.fill.map_or(0, |fill| fill.size))
-        };
-        let by_others = |node: usize| -> u64 {
-            let active = step
-                .timeline
-                .active_faults()
-                .filter(|tracked| tracked.targets.contains(&node));
-            active
-                .map(|tracked| allocated(&tracked.fault))
-                .fold(0, u64::saturating_add)
-        };
-        let limit = |node: usize| step.net.plan.resources(node).memory_limit.as_deref();
-        let leaves_less_than = |node: &usize, room: u64| {
-            let total = by_others(*node).saturating_add(allocated(fault));
-            limit(*node)
-                .and_then(Quantity::parse)
-                .is_some_and(|limit| limit.bytes().saturating_sub(total) < room)
-        };
         let targets: Nodes = step.net.plan.target_indices(fault.targets.nodes());
-        let unlimited: Nodes = targets.iter().copied().filter(|node| limit(*node).is_none()).collect();
-        let tight: Nodes = targets
-            .into_iter()
-            .filter(|node| leaves_less_than(node, MIN_FREE_MEMORY))
-            .collect();
-        let full: Nodes = tight.iter().copied().filter(|node| leaves_less_than(node, 1)).collect();
+        let mut unlimited = Nodes::new();
+        let mut tight = Nodes::new();
+        let mut full = Nodes::new();
+        for node in targets {
+            let Some(limit) = memory_limit(step, node) else {
+                unlimited.insert(node);
+                continue;
+            };
+            let Some(limit) = Quantity::parse(limit) else { continue };
+            let total = allocated_earlier(step, node).saturating_add(allocated(fault));
+            let free = limit.bytes().saturating_sub(total);
+            if free < MIN_FREE_MEMORY {
+                tight.insert(node);
+            }
+            if free == 0 {
+                full.insert(node);
+            }
+        }
         let (message, label, help) = if !unlimited.is_empty() {
             let names = step.net.list(&unlimited);
             (
@@ -88,11 +79,13 @@ impl FaultTable for Stress {
                 "set a limit on their group: `resources = { memory_limit = \"512Mi\" }`",
             )
         } else if let Some(&first) = full.first() {
-            let earlier = match by_others(first) {
+            let earlier = match allocated_earlier(step, first) {
                 0 => String::new(),
                 bytes => format!(" plus {} from earlier faults", format_size(bytes)),
             };
-            let (amount, limit, names) = (&memory.value, limit(first).unwrap_or_default(), step.net.list(&full));
+            let amount = &memory.value;
+            let limit = memory_limit(step, first).unwrap_or_default();
+            let names = step.net.list(&full);
             (
                 format!("allocating {amount}{earlier} leaves no memory under the nodes' limit of {limit}: {names}"),
                 "reaches the memory limit",
@@ -100,7 +93,8 @@ impl FaultTable for Stress {
             )
         } else {
             if !tight.is_empty() {
-                let (room, names) = (format_size(MIN_FREE_MEMORY), step.net.list(&tight));
+                let room = format_size(MIN_FREE_MEMORY);
+                let names = step.net.list(&tight);
                 let message =
                     format!("less than {room} of `memory_limit` is left for the node and its supervisor: {names}");
                 let problem = Problem::new(code::STRESS, &memory.at, message).label("may cause an OOM kill");
@@ -110,6 +104,25 @@ impl FaultTable for Stress {
         };
         out.report(code::STRESS, &memory.at, message, label, help);
     }
+}
+
+fn memory_limit<'a>(step: &FaultStep<'a>, node: usize) -> Option<&'a str> {
+    step.net.plan.resources(node).memory_limit.as_deref()
+}
+
+/// Returns the bytes of memory that a fault allocates on each target, including the contents of a filled volume.
+fn allocated(fault: &Fault) -> u64 {
+    let Some(stress) = fault.stressor() else { return 0 };
+    stress.memory + stress.fill.map_or(0, |fill| fill.size)
+}
+
+/// Returns the bytes of memory that the active faults allocate on `node`.
+fn allocated_earlier(step: &FaultStep<'_>, node: usize) -> u64 {
+    step.timeline
+        .active_faults()
+        .filter(|tracked| tracked.targets.contains(&node))
+        .map(|tracked| allocated(&tracked.fault))
+        .fold(0, u64::saturating_add)
 }
 
 /// The memory that even a small node needs together with its supervisor.

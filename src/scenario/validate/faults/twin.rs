@@ -48,7 +48,9 @@ impl FaultTable for Twin {
             return out.reject_on_chain(&from.at, "it is unknown which files hold a node's data", help);
         }
         out.require_non_empty(&[&self.expect_exit]);
-        if let Some(key) = self.expect_exit.key_span().filter(|_| step.has("for")) {
+        if step.has("for")
+            && let Some(key) = self.expect_exit.key_span()
+        {
             let message = "`for` could end the fault before the twin exits";
             return out.reject(code::TWIN, key, message, "waits for the exit", "remove `for`");
         }

@@ -64,9 +64,12 @@ pub(super) fn validate_kubernetes(raw: &raw::Scenario, out: &mut Reporter<'_>) -
     for (binary, replacement) in table.images.iter().flat_map(|images| &images.value.0) {
         let raw::ReplacementTable { image, program, .. } = &replacement.value.0;
         out.require_non_empty(&[image, program]);
-        let entry = |value: &At<String>| (binary.value.clone(), value.value.clone());
-        kubernetes.images.extend(image.as_ref().map(entry));
-        kubernetes.image_programs.extend(program.as_ref().map(entry));
+        if let Some(image) = image.value() {
+            kubernetes.images.insert(binary.value.clone(), image);
+        }
+        if let Some(program) = program.value() {
+            kubernetes.image_programs.insert(binary.value.clone(), program);
+        }
     }
     if let Some(method) = &table.link_faults {
         kubernetes.link_faults = validate_link_faults(method, raw.network.as_deref(), out).unwrap_or_default();
@@ -107,13 +110,15 @@ fn validate_allow_egress(table: &raw::Kubernetes, out: &mut Reporter<'_>) -> Vec
             "remove one of the two keys",
         );
     }
-    let validate = |entry: &At<String>| {
+    let mut destinations = Vec::new();
+    for entry in &list.value {
         let text = &entry.value;
         if let Ok(range) = text
             .parse::<IpNet>()
             .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
         {
-            return range.trunc().to_string();
+            destinations.push(range.trunc().to_string());
+            continue;
         }
         if text.contains(['.', ':', '/']) {
             let message = format!("\"{text}\" is neither an address range nor the name of a namespace");
@@ -122,9 +127,9 @@ fn validate_allow_egress(table: &raw::Kubernetes, out: &mut Reporter<'_>) -> Vec
         } else {
             check_object_name(entry, 63, out);
         }
-        text.clone()
-    };
-    list.iter().map(validate).collect()
+        destinations.push(text.clone());
+    }
+    destinations
 }
 
 fn validate_link_faults(
@@ -204,8 +209,7 @@ fn validate_pull_secrets(list: &[At<String>], out: &mut Reporter<'_>) -> Vec<Pul
 
 fn validate_quota(quota: Option<&At<Named<String>>>, out: &mut Reporter<'_>) -> BTreeMap<String, String> {
     for (name, amount) in quota.into_iter().flat_map(|quota| &quota.0) {
-        let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-        if name.is_empty() || !name.chars().all(plain) {
+        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c)) {
             let message = format!("invalid quota resource name \"{name}\"");
             let help = "use a Kubernetes resource name, for example `requests.cpu`, `limits.memory` or `pods`";
             out.report(code::KUBERNETES, &name.at, message, "invalid name", help);
@@ -231,12 +235,9 @@ pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &m
             Quantity::mebibytes(4),
         ),
     ] {
-        let mut parse = |text: &Option<At<String>>, name: String| {
-            let text = text.as_ref()?;
-            check_quantity(&text.with(to_kubernetes_unit(text)), &name, least, out)
-        };
-        let requested = parse(request, format!("`{name}`"));
-        if let (Some(requested), Some(max), Some(at)) = (requested, parse(limit, format!("`{name}_limit`")), request)
+        let requested = check_resource(request.as_ref(), name, least, out);
+        let max = check_resource(limit.as_ref(), &format!("{name}_limit"), least, out);
+        if let (Some(requested), Some(max), Some(at)) = (requested, max, request)
             && requested > max
         {
             let message = format!("`{name}` is greater than `{name}_limit`");
@@ -251,6 +252,12 @@ pub(super) fn validate_resources(resources: Option<&At<raw::Resources>>, out: &m
         cpu_limit: resources.cpu_limit.as_deref().map(|text| to_kubernetes_unit(text)),
         memory_limit: resources.memory_limit.as_deref().map(|text| to_kubernetes_unit(text)),
     }
+}
+
+/// Validates the amount in the key `name` of a group's resources.
+fn check_resource(text: Option<&At<String>>, name: &str, least: Quantity, out: &mut Reporter<'_>) -> Option<Quantity> {
+    let text = text?;
+    check_quantity(&text.with(to_kubernetes_unit(text)), &format!("`{name}`"), least, out)
 }
 
 /// Validates `attach`, which selects existing pods.
@@ -288,10 +295,10 @@ pub(super) fn check_attached_ports(
 ) -> Option<()> {
     let ports = attach?.ports.as_ref()?;
     let layout = net.chain?.layout(&net.plan.network);
-    ports
-        .0
-        .iter()
-        .try_for_each(|(name, _)| find_port(name, &layout, out).map(drop))
+    for (name, _) in &ports.0 {
+        find_port(name, &layout, out)?;
+    }
+    Some(())
 }
 
 pub(super) fn check_label_selector(text: &At<String>, out: &mut Reporter<'_>) {
@@ -311,10 +318,9 @@ pub(super) fn validate_group_selectors(
     groups: &Named<raw::Group>,
     out: &mut Reporter<'_>,
 ) -> Vec<AttachGroup> {
-    let selector = |group: &At<raw::Group>| group.selector.clone();
     let Some(attach) = attach else {
         let own_pods = groups.0.iter().filter(|(_, group)| !group.present.has("deploy"));
-        for text in own_pods.filter_map(|(_, group)| selector(group)) {
+        for text in own_pods.filter_map(|(_, group)| group.selector.as_ref()) {
             let message = "`selector` requires `attach` or `deploy`, because it selects your own pods".to_owned();
             let help = "remove `selector`, or add `attach = { namespace = \"chain\" }`";
             out.report(code::KUBERNETES, &text.key, message, "no effect without `attach`", help);
@@ -324,7 +330,7 @@ pub(super) fn validate_group_selectors(
     let mut parts = Vec::new();
     let mut without = None;
     for (name, group) in &groups.0 {
-        match selector(group) {
+        match group.selector.clone() {
             Some(text) => {
                 check_label_selector(&text, out);
                 let members = net.plan.network.nodes.iter().filter(|node| node.group == name.value);
@@ -410,13 +416,16 @@ pub(crate) fn check_quantity(
 /// Returns whether `name` is a valid object name (RFC 1123): a DNS label if `longest` is at most 63, otherwise a DNS
 /// subdomain.
 fn is_object_name(name: &str, longest: usize) -> bool {
-    let dots = longest > 63;
-    let part = |part: &str| {
-        let letter = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let ends = part.starts_with(letter) && part.ends_with(letter);
-        ends && part.len() <= 63 && part.chars().all(|c| letter(c) || c == '-')
-    };
-    name.len() <= longest && (dots || !name.contains('.')) && name.split('.').all(part)
+    name.len() <= longest && (longest > 63 || !name.contains('.')) && name.split('.').all(is_dns_label)
+}
+
+/// Returns whether `text` is an RFC 1123 DNS label.
+pub(in crate::validate) fn is_dns_label(text: &str) -> bool {
+    (1..=63).contains(&text.len())
+        && text
+            .chars()
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
+        && text.trim_matches('-') == text
 }
 
 #[cfg(test)]

@@ -149,8 +149,8 @@ pub(crate) struct StepContext<'a> {
 impl StepContext<'_> {
     /// Returns whether an earlier invalid step may have been one of `actions`, so that follow-on errors can be omitted.
     pub(crate) fn may_have_rejected(&self, actions: &[&str]) -> bool {
-        let fits = |action: &&str| action.is_empty() || actions.contains(action);
-        self.steps.rejected_actions.iter().any(fits)
+        let mut rejected = self.steps.rejected_actions.iter();
+        rejected.any(|action| action.is_empty() || actions.contains(action))
     }
 
     /// Returns earlier background steps that have not been joined, and so may still be running.
@@ -160,8 +160,12 @@ impl StepContext<'_> {
 
     /// Returns the 1-based number of the first `api_outage` step, if there is one.
     pub(crate) fn api_outage_step(&self) -> Option<usize> {
-        let is_outage = |step: &&Step| matches!(step.action, Action::ApiOutage(_));
-        self.plan.steps.iter().find(is_outage).map(|step| step.index + 1)
+        let outage = self
+            .plan
+            .steps
+            .iter()
+            .find(|step| matches!(step.action, Action::ApiOutage(_)))?;
+        Some(outage.index + 1)
     }
 
     /// Returns placeholders for the variables that the current step can use, including those of the node with the index
@@ -184,7 +188,6 @@ impl StepContext<'_> {
             .iter()
             .find(|network| network.node_kind.has(Capability::OwnNamespace))
             .and_then(|first| first.first_context.as_deref());
-        let context_of = |index: usize| self.plan.kubernetes.context_of(&self.plan.network.nodes[index].name);
         let count_errors = |variables| {
             let mut unreported = Reporter::new(out.source, out.options);
             check_templates(variables, &mut unreported);
@@ -193,7 +196,9 @@ impl StepContext<'_> {
         for NetworkSummary { name, attach, .. } in all {
             let reason = if attach.is_some() {
                 "trialnet creates no Services for attached pods"
-            } else if node.is_some_and(|index| context_of(index) != primary) {
+            } else if let Some(index) = node
+                && self.plan.kubernetes.context_of(&self.plan.network.nodes[index].name) != primary
+            {
                 "only the primary cluster has the Services of all networks"
             } else {
                 continue;

@@ -80,29 +80,7 @@ register_step! {
         selects_targets: true,
         need: Some(need::EDIT_DATA),
     },
-    &[
-        ("", r#"
-[[steps]]
-id = "down"
-stop = { nodes = "validator-0" }
-
-[[steps]]
-id = "backup"
-snapshot = { nodes = "validator-0" }
-
-[[steps]]
-heal = "down"
-
-[[steps]]
-wait = "5s"
-
-[[steps]]
-stop = { nodes = "validator-0" }
-
-[[steps]]
-restore = { of = "backup", unsafe_double_sign = true }
-"#),
-    ],
+    &[("", SNAPSHOT_EXAMPLE)],
 }
 
 register_step! {
@@ -115,8 +93,11 @@ register_step! {
         selects_targets: true,
         need: Some(need::EDIT_DATA),
     },
-    &[
-        ("", r#"
+    &[("", SNAPSHOT_EXAMPLE)],
+}
+
+/// The example of both `snapshot` and `restore`.
+const SNAPSHOT_EXAMPLE: &str = r#"
 [[steps]]
 id = "down"
 stop = { nodes = "validator-0" }
@@ -136,9 +117,7 @@ stop = { nodes = "validator-0" }
 
 [[steps]]
 restore = { of = "backup", unsafe_double_sign = true }
-"#),
-    ],
-}
+"#;
 
 /// Default number of bytes to corrupt in each file.
 const DEFAULT_BYTES: u64 = 16;
@@ -278,14 +257,11 @@ pub(super) fn require_down(
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     // If only one component is down, the others may still write.
-    let whole = |node: &usize| {
-        timeline
-            .fault_keeping_down(*node, false)
-            .is_some_and(|tracked| tracked.fault.component.is_none())
-    };
-    let Some(up) = nodes.iter().find(|node| !whole(node)) else {
-        return Some(());
-    };
+    let up = nodes.iter().find(|node| {
+        let down = timeline.fault_keeping_down(**node, false);
+        down.is_none_or(|tracked| tracked.fault.component.is_some())
+    });
+    let Some(up) = up else { return Some(()) };
     if ctx.may_have_rejected(&["kill", "stop"]) {
         return None;
     }

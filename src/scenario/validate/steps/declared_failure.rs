@@ -46,8 +46,8 @@ pub(super) fn validate_fails_with(
         let help = "remove `never` and `fails_with` to expect the condition";
         return out.reject(code::NO_EFFECT, &declared.key, message, "cannot be declared", help);
     }
-    let is_declarable = |code: &FindingCode| code.class() < Class::Infrastructure && !LATE_CODES.contains(code);
-    let declarable: Vec<FindingCode> = FindingCode::ALL.iter().copied().filter(is_declarable).collect();
+    let mut declarable = FindingCode::ALL.to_vec();
+    declarable.retain(|code| code.class() < Class::Infrastructure && !LATE_CODES.contains(code));
     let Some(found) = declarable.iter().find(|code| **code == declared.as_str()) else {
         let known: Vec<&str> = declarable.iter().map(|code| code.as_str()).collect();
         let help = nearest(declared, &known).map_or_else(

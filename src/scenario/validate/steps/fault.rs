@@ -63,7 +63,8 @@ pub(crate) fn validate_fault(
         check_kube_nodes(step, &fault, out);
     }
     if step.shared.expect_blocked.value() == Some(true) && impact.removes_pods() {
-        return blocked_eviction(step, &fault, out).filter(|_| out.error_count() == known_problems);
+        let action = blocked_eviction(step, &fault, out)?;
+        return (out.error_count() == known_problems).then_some(action);
     }
     if impact.removes_pods() && !impact.acts_on_kube_nodes() {
         require_schedulable(ctx, timeline, fault.targets.nodes(), out);
@@ -210,16 +211,15 @@ pub(crate) fn select_between(
 /// Rejects a link fault, such as `delay`, whose selected nodes have no links for it to affect.
 fn require_links(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) -> Option<()> {
     let plan = &step.net.plan;
-    let is_empty = |(links, _): &(&LinkSet, Impairment)| match links {
+    // Without a chain, the topology is unknown.
+    if step.net.chain.is_none() {
+        return Some(());
+    }
+    let unlinked = fault.link_impairments().find(|(links, _)| match links {
         LinkSet::OfTargets => plan.network.links.is_empty(),
         LinkSet::Between(_) | LinkSet::Pairs(_) => linked_nodes(plan, links).is_empty(),
-    };
-    // Without a chain, the topology is unknown.
-    let Some((links, impairment)) = fault
-        .link_impairments()
-        .find(is_empty)
-        .filter(|_| step.net.chain.is_some())
-    else {
+    });
+    let Some((links, impairment)) = unlinked else {
         return Some(());
     };
     let message = match impairment {
@@ -327,8 +327,12 @@ fn blocked_eviction(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>)
         let help = "remove `expect_blocked`, or run all validators in one cluster";
         return out.reject(code, step.span(), message, "has `expect_blocked`", help);
     }
-    let is_own = |node: &NodeName| step.net.plan.node_has(node, Capability::KnownSpec);
-    if step.net.plan.kubernetes.omits_disruption_budget && fault.targets.nodes().iter().any(is_own) {
+    let has_own_pod = fault
+        .targets
+        .nodes()
+        .iter()
+        .any(|node| step.net.plan.node_has(node, Capability::KnownSpec));
+    if step.net.plan.kubernetes.omits_disruption_budget && has_own_pod {
         let message = "no eviction is blocked: `disruption_budget` is false";
         let help = "remove `expect_blocked` or `disruption_budget`";
         return out.reject(code, step.span(), message, "has `expect_blocked`", help);
@@ -352,7 +356,11 @@ fn check_data_loss(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) 
     let can_keep = wipe.is_some() && !allowed && !ephemeral;
     let signing_state = step.net.signing_state();
     let is_safe = signing_state.as_ref().is_some_and(|paths| can_keep || paths.is_empty());
-    let keep = signing_state.filter(|_| can_keep).unwrap_or_default();
+    let keep = if can_keep {
+        signing_state.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     let (message, help) = match wipe {
         _ if kubelet_restarts && (ephemeral || wipe.is_some()) => (
             "cannot wipe data with `restart = \"kubelet\"`: trialnet does not control the restart".to_owned(),
@@ -381,12 +389,11 @@ fn check_data_loss(step: &FaultStep<'_>, fault: &Fault, out: &mut Reporter<'_>) 
         ),
         Some(_) if !validators.is_empty() && !allowed && !is_safe => (
             format!("a wiped validator loses its signing state and may double-sign: {voting}"),
-            match network.definition.is_some() && !ephemeral {
-                true => {
-                    "list the files to keep as `signing_state` in the chain's definition, or write `signing_state = \
-                     []` there if a validator may lose all its data"
-                }
-                false => "target only non-validators, or add `unsafe_double_sign = true` to test this deliberately",
+            if network.definition.is_some() && !ephemeral {
+                "list the files to keep as `signing_state` in the chain's definition, or write `signing_state = []` \
+                 there if a validator may lose all its data"
+            } else {
+                "target only non-validators, or add `unsafe_double_sign = true` to test this deliberately"
             },
         ),
         None if allowed => (

@@ -1,7 +1,7 @@
 //! The `join` step.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Ms, Step, Window};
+use trialnet_model::{Action, Ms, Window};
 
 use super::context::StepContext;
 use super::references::{RefKind, resolve_ref};
@@ -55,8 +55,10 @@ fn validate_join(
     };
     let id = join.id.as_ref()?;
     let index = resolve_ref(ctx, id, RefKind::Background, out)?;
-    let is_never = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.window == Window::Never);
-    if ctx.plan.step_at(index).is_some_and(is_never) {
+    if let Some(step) = ctx.plan.step_at(index)
+        && let Action::Expect(expect) = &step.action
+        && expect.window == Window::Never
+    {
         let message = format!("cannot join `{id}`: it runs until the end of the run");
         let help = "remove the `join`; the expectation is judged when the run ends";
         let label = "refers to a `never` expectation";

@@ -9,6 +9,7 @@ use trialnet_model::plan::clients::KubeService;
 use crate::diag::Span;
 use crate::raw::At;
 use crate::validate::needs::require_of_nodes;
+use crate::validate::network::kubernetes::is_dns_label;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 
@@ -38,7 +39,7 @@ pub(crate) fn validate_kube_service(
         Some((name, port)) => (name, Some(port)),
         None => (service.as_str(), None),
     };
-    if !is_label(name) || !port.is_none_or(is_label) {
+    if !is_dns_label(name) || !port.is_none_or(is_dns_label) {
         let message = format!("\"{service}\" is not the name of a Service");
         let help = "write the name of a Service in the run's namespace, such as \"rpc\", or \"rpc:8545\" with its port";
         return out.reject(code::BAD_NAME, &service.at, message, "invalid name", help);
@@ -62,12 +63,6 @@ pub(crate) fn require_one_cluster(net: &CheckedNetwork, span: &Span, out: &mut R
     );
     let help = "run all groups of the network in one cluster";
     out.reject(code::UNSUPPORTED, span, message, "needs one cluster", help)
-}
-
-/// Returns whether `text` is an RFC 1123 DNS label.
-fn is_label(text: &str) -> bool {
-    let is_allowed = |char: char| char.is_ascii_lowercase() || char.is_ascii_digit() || char == '-';
-    (1..=63).contains(&text.len()) && text.chars().all(is_allowed) && text.trim_matches('-') == text
 }
 
 #[cfg(test)]

@@ -142,22 +142,17 @@ fn validate_rates(load: &SteadyLoad, key: &Span, out: &mut Reporter<'_>) -> Opti
             help,
         );
     }
-    let mut check = |name: &str, rate: &At<f64>| {
-        if rate.value > 0.0 && rate.value <= 1_000_000.0 {
-            return Some(rate.value);
-        }
-        let message =
-            format!("`{name}` must be greater than 0 and at most 1000000 transactions per second, found {rate}");
-        out.push(Problem::new(code::OUT_OF_RANGE, &rate.at, message).label("out of range"));
-        None
-    };
     let rate = rate?;
     let ramp = match &rate.value {
-        Rate::Constant(constant) => return Some(vec![check("rate", &rate.with(*constant))?]),
+        Rate::Constant(constant) => return Some(vec![check_rate("rate", &rate.with(*constant), out)?]),
         Rate::Ramp(ramp) => ramp,
     };
-    let (from, to) = (check("from", ramp.from.as_ref()?)?, check("to", ramp.to.as_ref()?)?);
-    let step = ramp.step.as_ref().map_or(Some(from), |step| check("step", step))?;
+    let from = check_rate("from", ramp.from.as_ref()?, out)?;
+    let to = check_rate("to", ramp.to.as_ref()?, out)?;
+    let step = match &ramp.step {
+        Some(step) => check_rate("step", step, out)?,
+        None => from,
+    };
     let rising = (0..=MAX_STAGES).map(|stage| round_to_digits(from + step * f64::from(stage), 10));
     let rates: Vec<f64> = rising.take_while(|rate| *rate < to).chain([to]).collect();
     if !(2..=MAX_STAGES as usize).contains(&rates.len()) {
@@ -166,6 +161,15 @@ fn validate_rates(load: &SteadyLoad, key: &Span, out: &mut Reporter<'_>) -> Opti
         return out.reject(code::OUT_OF_RANGE, &rate.at, message, "out of range", help);
     }
     Some(rates)
+}
+
+fn check_rate(name: &str, rate: &At<f64>, out: &mut Reporter<'_>) -> Option<f64> {
+    if rate.value > 0.0 && rate.value <= 1_000_000.0 {
+        return Some(rate.value);
+    }
+    let message = format!("`{name}` must be greater than 0 and at most 1000000 transactions per second, found {rate}");
+    out.push(Problem::new(code::OUT_OF_RANGE, &rate.at, message).label("out of range"));
+    None
 }
 
 /// Checks that the committed rate of each stage of a ramp can be measured.
@@ -231,11 +235,11 @@ fn validate_common_load(
     let service = match &raw.service {
         Some(service) => {
             // The clients of a checked or a generated load must know which node has answered.
-            let generated = raw
-                .generate
-                .key_span()
-                .or(raw.replay.key_span())
-                .filter(|_| is_generated(raw));
+            let generated = if is_generated(raw) {
+                raw.generate.key_span().or(raw.replay.key_span())
+            } else {
+                None
+            };
             let conflicts = [raw.nodes.key_span(), checked.map(|checked| &checked.key), generated];
             Some(super::kube_service::validate_kube_service(
                 ctx.net, service, &conflicts, out,
@@ -243,13 +247,15 @@ fn validate_common_load(
         }
         None => None,
     };
+    let generation = if is_generated(raw) {
+        Some(validate_generation(ctx, raw, key, out)?)
+    } else {
+        None
+    };
     Some(Load {
         service,
         checked: checked.is_some(),
-        generation: match is_generated(raw) {
-            true => Some(validate_generation(ctx, raw, key, out)?),
-            false => None,
-        },
+        generation,
         id: Load::WHOLE_RUN_ID.to_owned(),
         rate: *rates.as_ref()?.last()?,
         ramp: rates.filter(|rates| rates.len() > 1).unwrap_or_default(),

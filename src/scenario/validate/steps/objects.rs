@@ -180,7 +180,10 @@ fn change_objects(
             (validate_replicas(ctx, timeline, replicas, group, state, out)?, None)
         }
         (group, None, None) if group.is_some() || !is_release => {
-            if let Some(at) = effect.within.key_span().filter(|_| !is_release && !ctx.has_parse_error) {
+            if !is_release
+                && !ctx.has_parse_error
+                && let Some(at) = effect.within.key_span()
+            {
                 let message = "`within` has no effect without `rollout` or `replicas`";
                 let help = "add `rollout = {}` if the change replaces pods, or remove `within`";
                 return out.reject(code::NO_EFFECT, at, message, "no effect", help);
@@ -227,7 +230,10 @@ pub(crate) fn concerned_group(
         return None;
     }
     let Some(name) = name else {
-        return Some(groups.first().filter(|_| groups.len() == 1).cloned());
+        return match &groups[..] {
+            [only] => Some(Some(only.clone())),
+            _ => Some(None),
+        };
     };
     let known = groups.iter().map(|group| group.name.as_str());
     let name = out.find_name(code::UNKNOWN_NODE, "group with `deploy`", name, known)?;
@@ -341,7 +347,9 @@ fn validate_rollout(
         check_version(ctx.net, version, out);
         expect_version = Some(expected_version(ctx, version, None, out)?);
         state.version.clone_from(version);
-        (nodes.iter()).for_each(|node| timeline.versions[*node].clone_from(version));
+        for node in nodes.iter() {
+            timeline.versions[*node].clone_from(version);
+        }
     }
     let mut fault = declare_effect(ctx, "rollout", ProcessAction::Restart, &nodes);
     "a rollout of {targets}".clone_into(&mut fault.description);

@@ -80,8 +80,10 @@ fn validate_run(
     run: &At<RunTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    let timeout =
-        (run.timeout.as_ref()).map_or(Some(Ms::secs(60)), |timeout| ctx.check_timeout(timeline, timeout, out));
+    let timeout = match &run.timeout {
+        Some(timeout) => ctx.check_timeout(timeline, timeout, out),
+        None => Some(Ms::secs(60)),
+    };
     let exit_code = out.number_or(&run.exit_code, "exit_code", 0..=255, 0);
     let window = validate_window(ctx, timeline, &run.window, out);
     let (node, place) = locate_command(ctx, timeline, run, out)?;
@@ -93,7 +95,9 @@ fn validate_run(
         None => (validate_command(ctx, run, node, &place, out)?, None),
     };
     let optional = run.optional.as_ref().filter(|key| key.value);
-    if let Some(key) = optional.filter(|_| window != Some(Window::Now) || run.exit_code.is_some()) {
+    if let Some(key) = optional
+        && (window != Some(Window::Now) || run.exit_code.is_some())
+    {
         let message = "an optional command runs once, and its result is not tested";
         return out.reject(
             code::NO_EFFECT,
@@ -103,16 +107,11 @@ fn validate_run(
             "remove `optional`",
         );
     }
-    let offline = run
-        .operation
-        .key_span()
-        .filter(|_| kind == Some(OperationKind::Offline));
-    let changes_data = run
-        .changes_data
-        .as_ref()
-        .filter(|key| key.value)
-        .map(|key| &key.key)
-        .or(offline);
+    let changes_data = match &run.changes_data {
+        Some(key) if key.value => Some(&key.key),
+        _ if kind == Some(OperationKind::Offline) => run.operation.key_span(),
+        _ => None,
+    };
     if let Some(key) = changes_data {
         let Some(node) = node else {
             let message = "`changes_data` requires `node`";
@@ -183,9 +182,7 @@ fn validate_command(
     let command = run.command.as_ref()?;
     check_env(run.env.as_ref(), &variables, out);
     let lines = check_template(&command.at, variables.render_commands(command), out)?;
-    // The lines are joined. One that does not start with an option may be meant as a second command, which never runs.
-    let continues = |line: &Vec<String>| line.first().is_none_or(|word| word.starts_with('-'));
-    if !matches!(&lines[..], [first, rest @ ..] if !first.is_empty() && rest.iter().all(continues)) {
+    if !is_one_command(&lines) {
         let message = "`run` takes exactly one command";
         let help = "end a line with `\\` to continue it; for several commands, use several steps or a script";
         return out.reject(code::TEMPLATE, &command.at, message, "not one command", help);
@@ -210,21 +207,33 @@ fn validate_command(
     Some(command.value.clone())
 }
 
+/// Returns whether the `lines` of words, which are joined, form one command. A later line that does not start with an
+/// option may be meant as a second command, which would never run.
+fn is_one_command(lines: &[Vec<String>]) -> bool {
+    let [first, rest @ ..] = lines else { return false };
+    !first.is_empty()
+        && rest
+            .iter()
+            .filter_map(|line| line.first())
+            .all(|word| word.starts_with('-'))
+}
+
 /// Returns the first of a command's `words` that only a shell would understand: an operator, or one with a variable that
 /// the command's environment has. `env` is the step's own part of that.
 fn find_shell_syntax<'w>(words: &'w [String], env: &BTreeMap<String, String>) -> Option<&'w str> {
-    let is_shell = |word: &String| SHELLS.contains(&word.rsplit('/').next().unwrap_or_default());
-    let has_variable = |word: &str| {
-        let mut names = word.split('$').skip(1).map(|rest| rest.trim_prefix('{'));
-        names.any(|rest| {
-            VARIABLES
-                .into_iter()
-                .chain(env.keys().map(String::as_str))
-                .any(|name| rest.starts_with(name))
-        })
-    };
-    let mut before_shell = words.iter().take_while(|word| !is_shell(word)).map(String::as_str);
-    before_shell.find(|word| ["|", "||", "&&", ">", ">>", "2>&1"].contains(word) || has_variable(word))
+    let variables: Vec<&str> = VARIABLES.into_iter().chain(env.keys().map(String::as_str)).collect();
+    for word in words {
+        // A shell interprets the words that follow its name.
+        if SHELLS.contains(&word.rsplit('/').next().unwrap_or_default()) {
+            break;
+        }
+        let mut expansions = word.split('$').skip(1).map(|rest| rest.trim_prefix('{'));
+        let has_variable = expansions.any(|rest| variables.iter().any(|name| rest.starts_with(name)));
+        if has_variable || ["|", "||", "&&", ">", ">>", "2>&1"].contains(&word.as_str()) {
+            return Some(word);
+        }
+    }
+    None
 }
 
 /// Returns where a command runs, and the index of its node unless that is the host or a service.
@@ -235,7 +244,9 @@ fn locate_command(
     out: &mut Reporter<'_>,
 ) -> Option<(Option<usize>, Place)> {
     let Some(name) = &run.node else {
-        if let Some(component) = run.component.as_ref().filter(|_| !run.present.has("node")) {
+        if let Some(component) = &run.component
+            && !run.present.has("node")
+        {
             let message = "`component` requires `node`";
             let help = "add `node`, or remove `component`";
             return out.reject(code::NO_EFFECT, &component.key, message, "no effect", help);

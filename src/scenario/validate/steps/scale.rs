@@ -96,14 +96,8 @@ fn validate_scale(
 ) -> Option<Action> {
     let group = scale.group.as_ref()?;
     let to = scale.to.as_ref()?;
-    let selectors = |names: Vec<String>| group.with(names.into_iter().map(|name| group.with(name)).collect());
-    let members = select(
-        ctx,
-        timeline,
-        &selectors(vec![format!("group:{group}")]),
-        Selectable::NODES,
-        out,
-    )?;
+    let whole_group = to_selectors(group, vec![format!("group:{group}")]);
+    let members = select(ctx, timeline, &whole_group, Selectable::NODES, out)?;
     let Some(desired) = usize::try_from(to.value).ok().filter(|to| *to <= members.len()) else {
         let nodes = trialnet_model::count(members.len(), "node");
         let message = format!("cannot scale to {to}: the group `{group}` has only {nodes}");
@@ -128,14 +122,10 @@ fn validate_scale(
         return out.reject(code::ALREADY_STARTED, &to.at, message, "no effect", help);
     }
     if desired > up.len() {
-        return validate_start(
-            ctx,
-            timeline,
-            &selectors(ctx.plan.node_names(down.iter().take(desired - up.len()))),
-            out,
-        );
+        let started = ctx.plan.node_names(down.iter().take(desired - up.len()));
+        return validate_start(ctx, timeline, &to_selectors(group, started), out);
     }
-    let nodes = Some(selectors(ctx.plan.node_names(&up[desired..])));
+    let nodes = Some(to_selectors(group, ctx.plan.node_names(&up[desired..])));
     let stop = ParsedFault {
         kind: FaultType::find("stop")?,
         table: Box::new(Stop::default()),
@@ -146,6 +136,11 @@ fn validate_scale(
         settings: [].into(),
     };
     validate_fault(ctx, timeline, &stop, out)
+}
+
+/// Returns `names` as selectors whose problems are reported at `group`.
+fn to_selectors(group: &At<String>, names: Vec<String>) -> At<Selectors> {
+    group.with(names.into_iter().map(|name| group.with(name)).collect())
 }
 
 pub(super) fn validate_start(

@@ -50,8 +50,13 @@ pub(crate) fn select(
     selectable: Selectable,
     out: &mut Reporter<'_>,
 ) -> Option<Nodes> {
-    let fault_targets = |id: &At<String>, out: &mut Reporter<'_>| targets_of(ctx, timeline, id, out);
-    resolve_selectors(ctx.net, selectors, selectable, fault_targets, out)
+    resolve_selectors(
+        ctx.net,
+        selectors,
+        selectable,
+        |id, out| targets_of(ctx, timeline, id, out),
+        out,
+    )
 }
 
 /// Resolves selectors that are part of the network, such as a group's `peers`. They cannot refer to a fault.
@@ -61,17 +66,13 @@ pub(crate) fn select_in_network(
     selectable: Selectable,
     out: &mut Reporter<'_>,
 ) -> Option<Nodes> {
-    let fault_targets = |id: &At<String>, out: &mut Reporter<'_>| {
-        let message = format!("unknown step ID `{id}`: expected a fault");
-        out.reject(
-            code::UNKNOWN_ID,
-            &id.at,
-            message,
-            "not found",
-            "no earlier step is a fault",
-        )
-    };
-    resolve_selectors(net, selectors, selectable, fault_targets, out)
+    resolve_selectors(net, selectors, selectable, reject_fault_targets, out)
+}
+
+fn reject_fault_targets(id: &At<String>, out: &mut Reporter<'_>) -> Option<Nodes> {
+    let message = format!("unknown step ID `{id}`: expected a fault");
+    let help = "no earlier step is a fault";
+    out.reject(code::UNKNOWN_ID, &id.at, message, "not found", help)
 }
 
 /// Resolves a list of selectors. `fault_targets` resolves the ID in a selector of the form `@id`.
@@ -133,7 +134,8 @@ pub(crate) fn select_started(
     out: &mut Reporter<'_>,
 ) -> Option<Nodes> {
     let nodes = select(ctx, timeline, selectors, selectable, out)?;
-    require_started(ctx, timeline, &nodes, &selectors.at, out).map(|()| nodes)
+    require_started(ctx, timeline, &nodes, &selectors.at, out)?;
+    Some(nodes)
 }
 
 /// Resolves selectors to nodes that must have been started, and that no fault keeps down or paused.
@@ -145,7 +147,8 @@ pub(super) fn select_running(
     out: &mut Reporter<'_>,
 ) -> Option<Nodes> {
     let nodes = select(ctx, timeline, selectors, selectable, out)?;
-    require_running(ctx, timeline, &nodes, &selectors.at, out).map(|()| nodes)
+    require_running(ctx, timeline, &nodes, &selectors.at, out)?;
+    Some(nodes)
 }
 
 /// Checks that the nodes have been started, and that no fault keeps them down or paused.
@@ -396,20 +399,18 @@ pub(super) fn require_up(
     or_paused: bool,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    let down = |&node| Some((node, &timeline.fault_keeping_down(node, or_paused)?.fault));
-    let Some((node, Fault { id, keyword, .. })) = nodes.iter().find_map(down) else {
-        return Some(());
-    };
-    let name = net.name(node);
-    let message = format!("`{name}` is down: the {keyword} fault `{id}` has not been healed");
-    let help = format!("heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\"");
-    out.reject(
-        code::ALREADY_DOWN,
-        span,
-        message,
-        &format!("`{name}` is down here"),
-        help,
-    )
+    for &node in nodes {
+        let Some(tracked) = timeline.fault_keeping_down(node, or_paused) else {
+            continue;
+        };
+        let Fault { id, keyword, .. } = &tracked.fault;
+        let name = net.name(node);
+        let message = format!("`{name}` is down: the {keyword} fault `{id}` has not been healed");
+        let help = format!("heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\"");
+        let label = format!("`{name}` is down here");
+        return out.reject(code::ALREADY_DOWN, span, message, &label, help);
+    }
+    Some(())
 }
 
 /// Resolves an exact node name to its index.

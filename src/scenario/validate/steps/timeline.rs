@@ -91,10 +91,9 @@ impl Timeline {
     /// Ends the faults that `step` ends. `plan` has the earlier steps.
     pub(super) fn add_step(&mut self, plan: &Plan, step: &Step) {
         self.lifetimes.add_step(plan, step);
-        let (lifetimes, end) = (&self.lifetimes, Point::after(step.index));
         self.faults.retain_mut(|tracked| {
-            let lifetime = lifetimes.of_step(tracked.step);
-            lifetime.is_some_and(|lifetime| tracked.advance(plan, lifetime, end))
+            let lifetime = self.lifetimes.of_step(tracked.step);
+            lifetime.is_some_and(|lifetime| tracked.advance(plan, lifetime, Point::after(step.index)))
         });
     }
 
@@ -110,7 +109,9 @@ impl Timeline {
 
     /// Returns the faults that may be active: no step has ended them, and they need not have expired.
     pub(crate) fn active_faults(&self) -> impl Iterator<Item = &TrackedFault> {
-        (self.faults.iter()).filter(|tracked| tracked.expires.is_none_or(|expires| self.elapsed < expires))
+        self.faults
+            .iter()
+            .filter(|tracked| tracked.expires.is_none_or(|expires| self.elapsed < expires))
     }
 
     /// Returns the started nodes, except those that a fault may be making unhealthy at this step.
@@ -121,17 +122,17 @@ impl Timeline {
 
     /// Returns the started nodes and services, except those that a `kill` or `stop` may still be keeping down.
     pub(super) fn running_nodes(&self, plan: &Plan) -> Nodes {
-        let dead = (self.active_faults()).filter(|tracked| plan.is_ended_by_start(&tracked.fault));
+        let dead = self
+            .active_faults()
+            .filter(|tracked| plan.is_ended_by_start(&tracked.fault));
         &(&self.started | &self.services) - &dead.flat_map(|tracked| &tracked.targets).copied().collect()
     }
 
     /// Returns whether a fault without a duration makes the node unhealthy, and no step has healed that fault yet.
     pub(super) fn is_impaired_until_healed(&self, node: usize) -> bool {
-        let stays = |tracked: &&TrackedFault| tracked.fault.duration == FaultDuration::UntilHealed;
         self.faults
             .iter()
-            .filter(stays)
-            .any(|tracked| tracked.impaired.contains(&node))
+            .any(|tracked| tracked.fault.duration == FaultDuration::UntilHealed && tracked.impaired.contains(&node))
     }
 
     /// Returns the fault that definitely keeps a node down, or paused if `or_paused` is set.
@@ -144,9 +145,10 @@ impl Timeline {
 
     /// Returns the ID of an active fault that targets one of these nodes and matches the predicate.
     pub(crate) fn active_fault_on(&self, nodes: &[NodeName], matches: impl Fn(&Fault) -> bool) -> Option<String> {
-        let applies = |fault: &&Fault| matches(fault) && nodes.iter().any(|node| fault.targets.nodes().contains(node));
-        let mut active = self.active_faults().map(|tracked| &tracked.fault);
-        active.find(applies).map(|fault| fault.id.clone())
+        self.active_faults()
+            .map(|tracked| &tracked.fault)
+            .find(|fault| matches(fault) && nodes.iter().any(|node| fault.targets.nodes().contains(node)))
+            .map(|fault| fault.id.clone())
     }
 
     pub(crate) fn list_active_faults(&self) -> String {
@@ -157,21 +159,22 @@ impl Timeline {
 
     /// Returns whether a fault that starts `node` may be active.
     pub(crate) fn may_run_in_fault(&self, node: &String) -> bool {
-        (self.active_faults()).any(|tracked| tracked.fault.started_nodes().contains(node))
+        self.active_faults()
+            .any(|tracked| tracked.fault.started_nodes().contains(node))
     }
 
     /// Returns the effects on the quorum of possibly active faults and of nodes that have not been started.
     pub(crate) fn quorum_effects(&self, net: &CheckedNetwork) -> Vec<Effect> {
-        let of_fault = |tracked: &TrackedFault| {
-            effects_of(
-                &net.plan,
-                &tracked.fault,
-                &tracked.targets.clone().into_iter().collect::<Vec<_>>(),
-            )
-        };
+        let mut effects = Vec::new();
+        for tracked in self.active_faults() {
+            let targets: Vec<usize> = tracked.targets.iter().copied().collect();
+            effects.extend(effects_of(&net.plan, &tracked.fault, &targets));
+        }
         let missing = &net.all_nodes() - &self.started;
-        let missing = (!missing.is_empty()).then_some(Effect::Down(missing));
-        self.active_faults().flat_map(of_fault).chain(missing).collect()
+        if !missing.is_empty() {
+            effects.push(Effect::Down(missing));
+        }
+        effects
     }
 
     /// Records that the step with this index injects `fault`. `repeat_span` is the longest time from its first

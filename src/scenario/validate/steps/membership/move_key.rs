@@ -3,7 +3,7 @@
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::upgrade::{Gate, KeyMove, OnFailure, Settings, Strategy, Upgrade};
-use trialnet_model::{Action, Keys, Ms, Step};
+use trialnet_model::{Action, Keys, Ms};
 
 use super::jail::require_not_jailed;
 use super::{MembershipTable, MoveKeyTable};
@@ -41,34 +41,34 @@ pub(super) fn validate_move_key(
     require_running(ctx, timeline, &[from].into(), &from_at.at, out)?;
     require_running(ctx, timeline, &[to].into(), &to_at.at, out)?;
     require_persistent_data(ctx, out)?;
-    let moves = |step: &&Step| match &step.action {
-        Action::Upgrade(upgrade) => upgrade
-            .nodes()
-            .any(|node| [from_at, to_at].iter().any(|at| at.value == *node)),
-        _ => false,
-    };
-    let between = ctx.unjoined_steps().find(moves).map(|step| step.index + 1);
-    if let Some(at) = between {
-        let message = format!("step {at} may still be upgrading one of these nodes, which would restore its old key");
-        let help = "add a `join` step for that upgrade before this step";
-        let label = "conflicts with a background upgrade";
-        return out.reject(code::VALIDATORS, &key.key, message, label, help);
+    for step in ctx.unjoined_steps() {
+        if let Action::Upgrade(upgrade) = &step.action
+            && upgrade
+                .nodes()
+                .any(|node| *node == from_at.value || *node == to_at.value)
+        {
+            let at = step.index + 1;
+            let message =
+                format!("step {at} may still be upgrading one of these nodes, which would restore its old key");
+            let help = "add a `join` step for that upgrade before this step";
+            let label = "conflicts with a background upgrade";
+            return out.reject(code::VALIDATORS, &key.key, message, label, help);
+        }
     }
     let version = common_version(ctx, timeline, &nodes, out)?;
     let expect_version = expected_version(ctx, &version, None, out)?;
     let power = std::mem::take(&mut timeline.powers[from]);
     timeline.powers[to] = power;
-    let name = |node| ctx.net.name(node);
     // The engine starts the nodes in this order, so the key's previous owner comes first.
-    let names = [name(from), name(to)];
+    let names = [ctx.net.name(from), ctx.net.name(to)];
     Some(Action::Upgrade(Upgrade {
         id: ctx.id.clone(),
         to: version.value,
         settings: Settings::default(),
         undoes: None,
         keys: Some(KeyMove {
-            from: name(from),
-            to: name(to),
+            from: ctx.net.name(from),
+            to: ctx.net.name(to),
             power,
         }),
         halt: None,
