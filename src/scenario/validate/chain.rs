@@ -175,7 +175,9 @@ fn definition_defaults(base: &'static dyn Chain, keys: &raw::Definition, out: &m
         .as_ref()
         .and_then(|quorum| quorum_fraction(quorum, defaults.consensus, out));
     defaults.config = check_config(Some(base), keys.config.as_ref(), "", out);
-    if let Some(key) = base.info().metrics_key.filter(|_| keys.metrics.is_some()) {
+    if keys.metrics.is_some()
+        && let Some(key) = base.info().metrics_key
+    {
         defaults.config.entry(key.to_owned()).or_insert(true.into());
     }
     if let Some(key) = keys.equal_votes.as_ref().filter(|key| !key.value)

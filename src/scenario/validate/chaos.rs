@@ -66,7 +66,10 @@ pub(super) fn validate_chaos(steps: &CheckedSteps<'_>, raw: &At<raw::Chaos>, out
         Some(schedule) => validate_explicit_schedule(ctx, timeline, raw, schedule, &mut chaos, out),
         None => generated_schedule(ctx, timeline, raw, &mut chaos, out),
     };
-    let schedule = schedule.filter(|_| out.error_count() == found)?;
+    if out.error_count() != found {
+        return None;
+    }
+    let schedule = schedule?;
     if schedule.is_empty() {
         let message = "the chaos schedule is empty: every fault would exceed `budget`";
         let help = "add validators, so that the chain tolerates a fault, or set `budget = 1` and \
@@ -79,9 +82,10 @@ pub(super) fn validate_chaos(steps: &CheckedSteps<'_>, raw: &At<raw::Chaos>, out
         return reject_chaos(&raw.key, &message, "move `[chaos]` to a separate scenario", out);
     }
     check_chaos_ids(ctx, raw, &schedule, out);
-    let end_of = |timed: &ScheduledFault| timed.at + chaos::active_time(&timed.fault);
-    let end = schedule.iter().map(end_of).max();
-    if let Some(end) = end.filter(|end| *end > net.plan.timeouts.run) {
+    let ends = schedule.iter().map(|timed| timed.at + chaos::active_time(&timed.fault));
+    if let Some(end) = ends.max()
+        && end > net.plan.timeouts.run
+    {
         report_long_schedule(ctx, raw, end, out);
     }
     if !chaos.allow_halt
@@ -150,7 +154,8 @@ fn generated_schedule(
         report_long_schedule(ctx, raw, draw.duration, out);
         return None;
     }
-    (chaos.max_targets, chaos.margin) = (draw.budget.max_nodes, draw.margin);
+    chaos.max_targets = draw.budget.max_nodes;
+    chaos.margin = draw.margin;
     draw.kinds = weighted_kinds(ctx, timeline, raw, &draw, out)?;
     warn_of_unused_keys(raw, &draw, out);
     let schedule = chaos::generate_schedule(ctx.plan, &draw, |id, fault| {
@@ -166,14 +171,16 @@ fn generated_schedule(
 
 /// Warns of the keys that set a parameter which none of the kinds has.
 fn warn_of_unused_keys(raw: &raw::Chaos, draw: &ScheduleParams, out: &mut Reporter<'_>) {
-    let kinds = || draw.kinds.iter().map(|(name, _)| &**name);
-    let has_duration = |name| FaultType::find(name).is_none_or(|kind| !kind.transient);
+    let kinds: Vec<&str> = draw.kinds.iter().map(|(name, _)| *name).collect();
+    let has_duration = kinds
+        .iter()
+        .any(|name| FaultType::find(name).is_none_or(|kind| !kind.transient));
     for (key, is_used) in [
-        (raw.r#for.key_span(), kinds().any(has_duration)),
-        (raw.latency.key_span(), kinds().any(|name| name == "delay")),
-        (raw.percent.key_span(), kinds().any(|name| name == "packet_loss")),
+        (raw.r#for.key_span(), has_duration),
+        (raw.latency.key_span(), kinds.contains(&"delay")),
+        (raw.percent.key_span(), kinds.contains(&"packet_loss")),
     ] {
-        if let Some(at) = key.filter(|_| !is_used) {
+        if !is_used && let Some(at) = key {
             let name = out.text(at);
             let problem = Problem::new(code::NO_EFFECT, at, format!("none of the `kinds` uses `{name}`"));
             out.warn(
@@ -384,9 +391,10 @@ fn weighted_kinds(
         let message = "no fault kind has a weight above 0";
         return reject_chaos(at, message, "for example `kinds = { kill = 1 }`", out);
     }
-    let loses = |kind: &str| matches!(kind, "kill" | "stop" | "restart" | "power_loss");
-    let ephemeral = ctx.plan.network.persistence.is_lost(false);
-    if ephemeral && weighted.iter().any(|(kind, _)| loses(kind)) {
+    let ends_processes = weighted
+        .iter()
+        .any(|(kind, _)| matches!(*kind, "kill" | "stop" | "restart" | "power_loss"));
+    if ends_processes && ctx.plan.network.persistence.is_lost(false) {
         let message = "`kill`, `stop` and `restart` would delete the nodes' data with `persistence = \"ephemeral\"`";
         let help = "use `persistence = \"volume\"`, or only kinds that keep the processes alive: pause, isolate, \
              partition, delay";

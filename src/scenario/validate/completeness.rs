@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Capability, Condition, Start, Step, Window};
+use trialnet_model::{Action, Capability, Condition, Start, Window};
 
 use super::phase_results::CheckedNetwork;
 use super::reporter::Reporter;
@@ -44,8 +44,10 @@ fn check_never_started(
     out: &mut Reporter<'_>,
 ) {
     // A rejected step may be the missing `start`, and it has already been reported.
-    let may_start = |step: &raw::Step| matches!(step.present.among(&ACTIONS)[..], [] | [("start" | "scale", _), ..]);
-    let unclear = (0..steps.len()).any(|index| may_start(&steps[index]) && net.plan.step_at(index).is_none());
+    let unclear = steps.iter().enumerate().any(|(index, step)| {
+        let may_start = matches!(step.present.among(&ACTIONS)[..], [] | [("start" | "scale", _), ..]);
+        may_start && net.plan.step_at(index).is_none()
+    });
     let nodes = &net.plan.network.nodes;
     if unclear || !net.nodes_known || nodes.iter().all(|node| node.start == Start::Manual) {
         return;
@@ -77,31 +79,22 @@ fn check_never_versions(net: &CheckedNetwork, timeline: &Timeline, spans: &[Span
         .collect();
     let Some(reported) = reported else { return };
     let reported: BTreeSet<String> = reported.into_iter().flatten().collect();
-    let known = |is: &str| reported.contains(is) || net.plan.versions.contains_key(is);
-    let unknown = |step: &Step| match &step.action {
-        Action::Expect(expect) if expect.window == Window::Never => match &expect.condition {
-            Condition::Version(test)
-                if let Some(is) = test.only_text()
-                    && !known(is) =>
-            {
-                Some((step.index, is.to_owned()))
-            }
-            _ => None,
-        },
-        _ => None,
-    };
-    let unknown: Vec<_> = net.plan.steps.iter().filter_map(unknown).collect();
     let help = format!(
         "possible versions: {}",
-        list(&reported.into_iter().collect::<Vec<_>>(), 6)
+        list(&reported.iter().cloned().collect::<Vec<_>>(), 6)
     );
-    for (step, is) in unknown {
-        let message = format!("this can never fail: no node can report version \"{is}\"");
-        let problem = Problem::new(
-            code::VACUOUS_EXPECTATION,
-            &spans.get(step).cloned().unwrap_or(0..0),
-            message,
-        );
-        out.warn(problem.label("same result in every run").help(&help));
+    for step in &net.plan.steps {
+        if let Action::Expect(expect) = &step.action
+            && expect.window == Window::Never
+            && let Condition::Version(test) = &expect.condition
+            && let Some(is) = test.only_text()
+            && !reported.contains(is)
+            && !net.plan.versions.contains_key(is)
+        {
+            let message = format!("this can never fail: no node can report version \"{is}\"");
+            let span = spans.get(step.index).unwrap_or(&(0..0));
+            let problem = Problem::new(code::VACUOUS_EXPECTATION, span, message);
+            out.warn(problem.label("same result in every run").help(&help));
+        }
     }
 }

@@ -226,33 +226,52 @@ pub(super) fn validate_component(name: &At<String>, component: &raw::Component, 
 pub(super) fn validate_executable(keys: &raw::Executable, out: &mut Reporter<'_>) -> Executable {
     out.require_non_empty(&[&keys.binary, &keys.image, &keys.program]);
     // Like a built-in version, a built-in definition uses its image only if the host lacks the binary.
-    let has_image = (keys.image.as_ref()).is_some_and(|image| !out.source.file_at(&image.at).is_builtin);
+    let has_image = keys
+        .image
+        .as_ref()
+        .is_some_and(|image| !out.source.file_at(&image.at).is_builtin);
     let uses_image = has_image && out.options.backend.properties().runs_images;
-    let download = validate_download(keys, out).filter(|_| !uses_image);
-    let replaced = keys.binary.as_ref().filter(|_| uses_image);
-    let binary = keys.binary.as_ref().filter(|_| !uses_image).map(|binary| {
-        // A name without a slash is looked up on PATH.
-        let path = (binary.contains('/') && download.is_none()).then(|| resolve_path(binary, out));
-        let path = path.and_then(|path| std::path::absolute(path).ok());
-        path.map_or_else(|| binary.value.clone(), |path| path.display().to_string())
-    });
+    let download = validate_download(keys, out);
     let user = out.number_in_range(&keys.user, "user", 1, 2_147_483_647);
-    Executable {
-        binary: binary.or_else(|| Some(download.as_ref()?.program_name().to_owned())),
-        download: download.map(Box::new),
+    let mut executable = Executable {
+        binary: None,
+        download: None,
         image: keys.image.value(),
-        replaced_binary: replaced.and_then(|binary| binary.rsplit('/').next()).map(str::to_owned),
+        replaced_binary: None,
         program: keys.program.value(),
         inherits_program: false,
         user: user.and_then(|user| u32::try_from(user).ok()),
+    };
+    if uses_image {
+        let name = keys.binary.as_ref().and_then(|binary| binary.rsplit('/').next());
+        executable.replaced_binary = name.map(str::to_owned);
+    } else if let Some(download) = download {
+        executable.binary = Some(
+            keys.binary
+                .value()
+                .unwrap_or_else(|| download.program_name().to_owned()),
+        );
+        executable.download = Some(Box::new(download));
+    } else if let Some(binary) = &keys.binary
+        && binary.contains('/')
+        && let Ok(path) = std::path::absolute(resolve_path(binary, out))
+    {
+        executable.binary = Some(path.display().to_string());
+    } else {
+        // A name without a slash is looked up on PATH.
+        executable.binary = keys.binary.value();
     }
+    executable
 }
 
 /// Validates `url` and `sha256`. Also returns an invalid download, so that its binary is not reported as missing.
 fn validate_download(keys: &raw::Executable, out: &mut Reporter<'_>) -> Option<Download> {
     const CHECKSUM_HELP: &str = "copy `sha256` from the publisher's checksums, or from the output of `sha256sum FILE`";
     let Some(url) = &keys.url else {
-        let at = keys.sha256.key_span().filter(|_| !keys.present.has("url"))?;
+        if keys.present.has("url") {
+            return None;
+        }
+        let at = keys.sha256.key_span()?;
         let help = "add the `url` of the file, or remove `sha256`";
         return out.reject(code::DOWNLOAD, at, "`sha256` requires `url`", "no effect", help);
     };
@@ -290,20 +309,17 @@ fn validate_download(keys: &raw::Executable, out: &mut Reporter<'_>) -> Option<D
         let message = "`sha256` must be 64 hex digits";
         out.report(code::DOWNLOAD, &sha256.at, message, "invalid checksum", CHECKSUM_HELP);
     }
-    if let Some(binary) = keys
-        .binary
-        .as_ref()
-        .filter(|binary| !Corrupt::is_path(binary.trim_start_matches("./")))
+    if let Some(binary) = &keys.binary
+        && !Corrupt::is_path(binary.trim_start_matches("./"))
     {
         let message = format!("\"{binary}\" is not a path inside the archive");
         let help = "with `url`, `binary` names a downloaded file, such as \"bin/noded\"; it can usually be omitted";
         out.report(code::DOWNLOAD, &binary.at, message, "invalid path", help);
     }
+    let sha256 = keys.sha256.value().or(in_url.map(str::to_owned));
     Some(Download {
         url: plain_url,
-        sha256: (keys.sha256.value().or(in_url.map(str::to_owned)))
-            .unwrap_or_default()
-            .to_ascii_lowercase(),
+        sha256: sha256.unwrap_or_default().to_ascii_lowercase(),
         file: keys.binary.value(),
     })
 }
@@ -355,7 +371,10 @@ fn validate_port(name: &At<String>, port: &raw::PortTable, out: &mut Reporter<'_
     out.check_name("port name", name, 15);
     let number = out.number_in_range(&port.number, name, 1, 65_535);
     let peer = port.peer.value().unwrap_or(name.value == P2P);
-    if let Some(at) = port.peer.key_span().filter(|_| peer && name.value == RPC) {
+    if peer
+        && name.value == RPC
+        && let Some(at) = port.peer.key_span()
+    {
         let message = "`rpc` cannot be a peer port, because clients connect to it without the link proxies";
         let help = "make the node listen for its peers on a second port, and name that port `p2p`";
         out.report(code::DEFINITION, at, message, "not allowed on `rpc`", help);

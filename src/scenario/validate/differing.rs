@@ -35,16 +35,23 @@ pub(super) fn validate_differences(
 ) -> Option<BTreeSet<Difference>> {
     let can_read = can_generate(net, OperationKind::Read);
     let has_settings = has_local_settings(net.chain?, &net.plan.network);
-    let is_possible = |difference: &Difference| match difference {
-        Difference::Reads => can_read,
-        Difference::Settings => has_settings,
-        Difference::Restart => net.plan.network_name.is_none(),
-        _ => (net.plan.network.nodes.iter()).any(|node| node.group == difference.group()),
-    };
-    let all = Difference::VARIANTS.iter().map(|(difference, _)| *difference);
     let differences: BTreeSet<Difference> = match &key.value {
         Differences::All(false) => return None,
-        Differences::All(true) => all.filter(is_possible).collect(),
+        Differences::All(true) => {
+            let all = Difference::VARIANTS.iter().map(|(difference, _)| *difference);
+            all.filter(|difference| match difference {
+                Difference::Reads => can_read,
+                Difference::Settings => has_settings,
+                Difference::Restart => net.plan.network_name.is_none(),
+                _ => net
+                    .plan
+                    .network
+                    .nodes
+                    .iter()
+                    .any(|node| node.group == difference.group()),
+            })
+            .collect()
+        }
         Differences::Listed(list) => list.iter().map(|difference| difference.value).collect(),
     };
     require_of_network(net, need::INPUTS, "`differing`", &key.key, out)?;
@@ -65,13 +72,8 @@ pub(super) fn validate_differences(
         let help = "list values in the `[explore.vary]` of the chain's definition, for keys that the scenario omits";
         return out.reject_on_chain(&key.at, "trialnet knows no setting in which a node could differ", help);
     }
-    let network = &net.plan.network;
-    let is_differing = |group: &str| differences.iter().any(|difference| difference.group() == group);
-    if let Some(node) = network
-        .nodes
-        .iter()
-        .find(|node| node.power > 0 && is_differing(&node.group))
-    {
+    let mut voters = net.plan.network.nodes.iter().filter(|node| node.power > 0);
+    if let Some(node) = voters.find(|node| differences.iter().any(|difference| difference.group() == node.group)) {
         let message = format!("{} differs from the other nodes, so it cannot vote", node.name);
         return out.reject(code::POWER, &key.key, message, "uses that group", "rename the group");
     }

@@ -52,13 +52,6 @@ pub(crate) fn validate_networks(
         let seed = options.seed.or(raw.seed.value()).unwrap_or(random_seed);
         parsed.push((name, raw, found, seed));
     }
-    let clients_of = |name: &String| {
-        connecting
-            .iter()
-            .filter(|(_, networks)| networks.contains(name))
-            .cloned()
-            .collect::<Vec<_>>()
-    };
     // Templates can refer to the nodes of any network, so a first pass determines the nodes.
     let mut all = Vec::new();
     for (name, raw, _, seed) in &parsed {
@@ -68,7 +61,7 @@ pub(crate) fn validate_networks(
             .as_ref()
             .and_then(|network| validate_chain(network, &mut unreported));
         let networks = Networks {
-            clients: clients_of(name),
+            clients: clients_of(name, &connecting),
             ..Networks::default()
         };
         let net = validate_network(raw, chain.as_ref(), networks, *seed, &mut unreported);
@@ -79,7 +72,7 @@ pub(crate) fn validate_networks(
         let networks = Networks {
             own: name.value.clone(),
             all: all.clone(),
-            clients: clients_of(name),
+            clients: clients_of(name, &connecting),
         };
         let mut out = new_reporter(raw, source, found.clone(), options);
         let checked = check_scenario(raw, networks, *seed, &mut out);
@@ -108,6 +101,15 @@ pub(crate) fn validate_networks(
         Some(plan) if plan.networks().len() == all.len() => Ok((plan, problems)),
         _ => Err(problems),
     }
+}
+
+/// Returns the `services` that connect to `network`. Each is a name, with the networks in its `connects`.
+fn clients_of(network: &String, services: &[(String, Vec<String>)]) -> Vec<(String, Vec<String>)> {
+    services
+        .iter()
+        .filter(|(_, networks)| networks.contains(network))
+        .cloned()
+        .collect()
 }
 
 fn summarize(name: &str, net: &CheckedNetwork) -> NetworkSummary {
@@ -140,18 +142,16 @@ fn check_shared_cluster(checked: &CheckedScenario, own: &str, all: &[NetworkSumm
     for (step, at) in checked.plan.steps.iter().zip(&checked.spans) {
         let mut others = all.iter().filter(|network| network.name != own);
         let (needs, targets) = step.action.needs();
-        // The default cluster may be any of the named ones.
-        let may_have_target = |context: &Option<String>| {
-            let mut contexts = targets.iter().map(|node| checked.plan.kubernetes.context_of(node));
-            contexts.any(|own| own.zip(context.as_deref()).is_none_or(|(own, other)| own == other))
-        };
         let message = if matches!(step.action, Action::ApiOutage(_))
             && let Some(NetworkSummary { name, .. }) = others.next()
         {
             format!("trialnet needs the API server for the faults and transactions of the network `{name}`")
         } else if needs.contains(&need::CLUSTER_NODE)
-            && let Some(NetworkSummary { name, .. }) =
-                others.find(|other| other.unplaced_contexts.iter().any(may_have_target))
+            && let Some(NetworkSummary { name, .. }) = others.find(|other| {
+                targets
+                    .iter()
+                    .any(|node| may_share_cluster(other, checked.plan.kubernetes.context_of(node)))
+            })
         {
             format!("the cluster node may also host pods of the network `{name}`, which your own objects schedule")
         } else {
@@ -162,16 +162,28 @@ fn check_shared_cluster(checked: &CheckedScenario, own: &str, all: &[NetworkSumm
     }
 }
 
+/// Returns whether pods that the user's objects schedule for `network` may run in the cluster with this `context`.
+fn may_share_cluster(network: &NetworkSummary, context: Option<&str>) -> bool {
+    // The default cluster may be any of the named ones.
+    let Some(context) = context else {
+        return !network.unplaced_contexts.is_empty();
+    };
+    network
+        .unplaced_contexts
+        .iter()
+        .any(|other| other.as_deref().is_none_or(|other| other == context))
+}
+
 /// Rejects the `attach` of the network `own` if an earlier network has the same selectors.
 fn check_distinct_pods(plan: &Plan, own: &str, all: &[NetworkSummary], span: &Span, out: &mut Reporter<'_>) {
-    let selection = |attach: &Option<Attach>| {
-        let attach = attach.clone()?;
-        let groups: Vec<String> = attach.parts.into_iter().map(|group| group.selector).collect();
-        Some((attach.namespace, attach.selector, groups))
-    };
     let mut earlier = all.iter().take_while(|network| network.name != own);
-    if let Some(own) = selection(&plan.network.attach)
-        && let Some(other) = earlier.find(|other| selection(&other.attach).as_ref() == Some(&own))
+    if let Some(attach) = &plan.network.attach
+        && let Some(other) = earlier.find(|other| {
+            other
+                .attach
+                .as_ref()
+                .is_some_and(|other| selects_same_pods(attach, other))
+        })
     {
         let message = format!(
             "the network `{}` has the same pods, and its faults would count as failures",
@@ -185,4 +197,10 @@ fn check_distinct_pods(plan: &Plan, own: &str, all: &[NetworkSummary], span: &Sp
             "change the namespace or the selector",
         );
     }
+}
+
+fn selects_same_pods(one: &Attach, other: &Attach) -> bool {
+    let own_groups = one.parts.iter().map(|group| &group.selector);
+    let other_groups = other.parts.iter().map(|group| &group.selector);
+    one.namespace == other.namespace && one.selector == other.selector && own_groups.eq(other_groups)
 }

@@ -101,10 +101,9 @@ fn validate_invariants(net: &CheckedNetwork, raw: Option<&At<raw::Invariants>>, 
     }
     invariants.disabled = raw::values(raw.disabled.as_ref()).into_iter().collect();
     invariants.assertions = raw.assertions.value() == Some(true);
-    if let Some(key) = raw
-        .assertions
-        .key_span()
-        .filter(|_| invariants.assertions && !net.plan.network_has(Capability::StartedByRun))
+    if invariants.assertions
+        && !net.plan.network_has(Capability::StartedByRun)
+        && let Some(key) = raw.assertions.key_span()
     {
         let message = "trialnet does not start the processes of attached pods, so it cannot collect their assertions";
         out.report(

@@ -29,11 +29,10 @@ pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>,
             .unwrap_or_else(|| "`trialnet explain scenario/template` describes the syntax".to_owned()),
     };
     // Escapes shift the offsets in a TOML string, so the line is searched for instead.
-    let found = out.text(span).find(&error.line).filter(|_| !error.line.is_empty());
-    let span = found.map_or_else(
-        || span.clone(),
-        |start| span.start + start..span.start + start + error.line.len(),
-    );
+    let span = match out.text(span).find(&error.line) {
+        Some(start) if !error.line.is_empty() => span.start + start..span.start + start + error.line.len(),
+        _ => span.clone(),
+    };
     out.reject(code::TEMPLATE, &span, error.message, "in this template", help)
 }
 

@@ -67,9 +67,10 @@ pub(super) fn quorum_fraction(
         let message = "`quorum` only applies to `consensus = \"bft\"` and \"raft\"";
         return out.reject(code::DEFINITION, &quorum.key, message, "no effect", "remove `quorum`");
     }
-    QuorumFraction::parse(quorum).or_else(|| {
-        let message = "`quorum` must be a comparison with a fraction, from \">1/2\" to \">=1/1\"";
-        let help = "write \">2/3\" for more than two thirds, or \">=2/3\" if exactly two thirds are enough";
-        out.reject(code::DEFINITION, &quorum.at, message, "invalid quorum", help)
-    })
+    if let Some(fraction) = QuorumFraction::parse(quorum) {
+        return Some(fraction);
+    }
+    let message = "`quorum` must be a comparison with a fraction, from \">1/2\" to \">=1/1\"";
+    let help = "write \">2/3\" for more than two thirds, or \">=2/3\" if exactly two thirds are enough";
+    out.reject(code::DEFINITION, &quorum.at, message, "invalid quorum", help)
 }

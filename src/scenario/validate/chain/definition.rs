@@ -24,7 +24,11 @@ pub(super) fn validate_definition(
         out.check_name("chain name", name, 40);
     }
     let lists = [&keys.signing_state, &keys.key_files, &keys.data_files];
-    for path in (keys.genesis.iter()).chain(lists.into_iter().flatten().flat_map(|paths| &paths.value)) {
+    for path in keys
+        .genesis
+        .iter()
+        .chain(lists.into_iter().flatten().flat_map(|paths| &paths.value))
+    {
         check_home_path(path, out);
     }
     let mut jobs = Vec::new();
@@ -77,7 +81,10 @@ pub(super) fn validate_components(tables: &At<Named<raw::Component>>, out: &mut 
             out.report(code::DEFINITION, &name.at, message, "duplicate port", help);
         }
     }
-    let has_invalid_ports = (tables.0.iter()).any(|(_, table)| table.present.has("ports") && table.ports.is_none());
+    let has_invalid_ports = tables
+        .0
+        .iter()
+        .any(|(_, table)| table.present.has("ports") && table.ports.is_none());
     if !names.contains(RPC) && !has_invalid_ports {
         let help = "add the port at which trialnet queries the node, for example `ports = { rpc = 8545 }`";
         let message = "no component has a port named `rpc`";

@@ -48,13 +48,13 @@ pub(super) fn read_definition<'a>(file: &'a Source, out: &mut Reporter<'a>) -> O
 fn merged_table<'a>(file: &'a Source, lineage: &mut Vec<usize>, out: &mut Reporter<'a>) -> Option<(DeTable<'a>, Base)> {
     lineage.push(file.start);
     let mut errors = Vec::new();
-    let mut own = raw::parse_document(file.padded_text(), &mut errors);
+    let own = raw::parse_document(file.padded_text(), &mut errors);
     out.extend(errors);
-    if let Some(own) = own.as_mut().filter(|_| file.is_builtin) {
+    let mut own = own?;
+    if file.is_builtin {
         // The chain has already read this table into its `ChainInfo`.
         own.remove("adapter");
     }
-    let own = own?;
     if !own.contains_key("format") {
         let message = "missing key `format` in the chain definition";
         let help = "add `format = 2`";
@@ -89,12 +89,16 @@ pub(super) fn include_builtin<'a>(chain: &dyn Chain, out: &Reporter<'a>) -> Opti
 
 fn find_extensible(name: &str, span: &Span, out: &mut Reporter<'_>) -> Base {
     let chains = out.options.chains;
-    let known = || chains.chains().filter(|chain| chain.info().definition_file.is_some());
-    known().find(|chain| chain.info().name == name).or_else(|| {
-        let message = format!("`extends` takes the path of a definition or a built-in definition, not \"{name}\"");
-        let help = did_you_mean(name, known().map(|chain| chain.info().name));
-        out.reject(code::UNKNOWN_VALUE, span, message, "unknown definition", help)
-    })
+    let known: Vec<_> = chains
+        .chains()
+        .filter(|chain| chain.info().definition_file.is_some())
+        .collect();
+    if let Some(chain) = known.iter().find(|chain| chain.info().name == name) {
+        return Some(*chain);
+    }
+    let message = format!("`extends` takes the path of a definition or a built-in definition, not \"{name}\"");
+    let help = did_you_mean(name, known.iter().map(|chain| chain.info().name));
+    out.reject(code::UNKNOWN_VALUE, span, message, "unknown definition", help)
 }
 
 #[cfg(test)]

@@ -109,9 +109,10 @@ pub(super) fn check_inputs(
         let name = rendered.as_deref().and_then(|text| text.split('/').next());
         if let Some(name) = name.filter(|name| !known.contains(name)) {
             let message = format!("`{name}` is not an earlier job with `outputs`");
-            let help = match known.is_empty() {
-                true => "start a path on the host with `./`, or give a job `outputs`".to_owned(),
-                false => did_you_mean(name, known.iter().copied()),
+            let help = if known.is_empty() {
+                "start a path on the host with `./`, or give a job `outputs`".to_owned()
+            } else {
+                did_you_mean(name, known.iter().copied())
             };
             out.report(code::DEFINITION, &input.at, message, "unknown job", help);
         }

@@ -53,7 +53,8 @@ pub(super) fn validate_operations(
             let message = "a node that is down answers no request";
             out.report(code::QUERY, &table.at, message, "is `offline`", "use one `command`");
         }
-        let (request, code) = (query.request, validate_pointer(table.code.as_ref(), out));
+        let request = query.request;
+        let code = validate_pointer(table.code.as_ref(), out);
         operations.insert(name.value.clone(), Operation { kind, request, code });
     }
     operations

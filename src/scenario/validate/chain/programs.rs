@@ -20,10 +20,13 @@ pub(in crate::validate) fn check_templates(
     versions: Option<&At<Named<raw::Version>>>,
     out: &mut Reporter<'_>,
 ) {
-    let Some(chain) = net.chain.filter(|_| !net.plan.network.nodes.is_empty()) else {
+    let Some(chain) = net.chain else { return };
+    if net.plan.network.nodes.is_empty() {
         return;
-    };
-    if let Some(app) = network.app.as_ref().filter(|_| net.plan.network.app.is_some()) {
+    }
+    if let Some(app) = &network.app
+        && net.plan.network.app.is_some()
+    {
         let addresses = placeholder_addresses(chain, &net.plan);
         let variables = NetworkVariables::new(chain, &net.plan, &addresses, &BTreeMap::new()).of_node(0);
         let variables = variables.with("socket", &"app.sock".into());

@@ -47,7 +47,9 @@ pub(crate) fn merge_cluster_file<'a>(
         if let ("patches", DeValue::Array(all), Some(DeValue::Array(own))) =
             (key.get_ref().as_ref(), value.get_mut(), own)
         {
-            own.into_iter().for_each(|patch| all.push(patch));
+            for patch in own {
+                all.push(patch);
+            }
         }
         settings.insert(key, value);
     }
@@ -138,10 +140,10 @@ pub(crate) fn apply_settings(
             "remove `namespace`",
         );
     }
-    match out.has_errors() {
-        true => Err(out.into_problems()),
-        false => Ok(out.into_problems()),
+    if out.has_errors() {
+        return Err(out.into_problems());
     }
+    Ok(out.into_problems())
 }
 
 #[cfg(test)]

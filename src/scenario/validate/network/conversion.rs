@@ -4,7 +4,7 @@ use trialnet_chain::definition::conversion::conversion_variables;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::data::Conversion;
-use trialnet_model::{Action, Role, Start, Step, SyncMode};
+use trialnet_model::{Action, Role, Start, SyncMode};
 
 use crate::raw::{self, At, OptionalKey as _};
 use crate::validate::phase_results::CheckedNetwork;
@@ -21,15 +21,23 @@ fn find_key(keys: &raw::Network) -> Option<(&str, &At<CommandLine>)> {
 pub(super) fn apply_conversion(net: &mut CheckedNetwork, keys: &raw::Network, out: &mut Reporter<'_>) -> Option<()> {
     let ((group, args), chain) = find_key(keys).zip(net.chain)?;
     let network = &net.plan.network;
-    let mut validators = network.nodes.iter().filter(|node| node.role == Role::Validator);
-    let only = validators.next().filter(|_| validators.next().is_none());
-    let Some(validator) = only.filter(|node| node.group == group && node.start == Start::Auto) else {
-        let message = "a conversion leaves one validator, which must be the only node of this group";
-        let help = "give the group `role = \"validator\"` and `count = 1`, and all other groups `role = \"full\"`";
-        return out.reject(code::DATA, &args.key, message, "needs a single validator", help);
+    let validators: Vec<_> = network
+        .nodes
+        .iter()
+        .filter(|node| node.role == Role::Validator)
+        .collect();
+    let validator = match validators[..] {
+        [only] if only.group == group && only.start == Start::Auto => only,
+        _ => {
+            let message = "a conversion leaves one validator, which must be the only node of this group";
+            let help = "give the group `role = \"validator\"` and `count = 1`, and all other groups `role = \"full\"`";
+            return out.reject(code::DATA, &args.key, message, "needs a single validator", help);
+        }
     };
-    let has_own_data = |name: &String| *name != validator.name && network.data.directories.contains_key(name);
-    let other = (network.nodes.iter()).find(|node| has_own_data(&node.name) || node.sync == SyncMode::State);
+    let other = network.nodes.iter().find(|node| {
+        let has_own_data = node.name != validator.name && network.data.directories.contains_key(&node.name);
+        has_own_data || node.sync == SyncMode::State
+    });
     if let Some(node) = other {
         let message = format!("{} must start from the converted data", node.name);
         let help = "remove `data` and `sync` from its group";
@@ -72,14 +80,15 @@ pub(super) fn apply_conversion(net: &mut CheckedNetwork, keys: &raw::Network, ou
 /// Reports the first step that a converted network cannot run.
 pub(super) fn check_steps(net: &CheckedNetwork, keys: &raw::Network, out: &mut Reporter<'_>) {
     let Some((_, args)) = find_key(keys) else { return };
-    let find_reason = |step: &Step| match &step.action {
-        Action::Membership(_) => Some("changes voting powers, but the conversion chooses the validator's stake"),
-        Action::Fault(fault) if fault.wipe => Some("wipes a node, but no node can replay the conversion"),
-        _ => None,
-    };
-    if let Some((step, reason)) = (net.plan.steps.iter()).find_map(|step| Some((step, find_reason(step)?))) {
+    for step in &net.plan.steps {
+        let reason = match &step.action {
+            Action::Membership(_) => "changes voting powers, but the conversion chooses the validator's stake",
+            Action::Fault(fault) if fault.wipe => "wipes a node, but no node can replay the conversion",
+            _ => continue,
+        };
         let message = format!("step {} {reason}", step.index + 1);
         let help = "remove the step, or start from an export with `genesis.from`";
         out.report(code::DATA, &args.key, message, "converts the data", help);
+        return;
     }
 }

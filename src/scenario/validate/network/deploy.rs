@@ -30,7 +30,10 @@ const POD_KEYS: [&str; 3] = ["start", "sync", "resources"];
 /// Validates each group's `deploy`, except for its templates; see `check_deploy_templates`.
 pub(super) fn add_deployed_groups(net: &mut CheckedNetwork, groups: &Named<raw::Group>, out: &mut Reporter<'_>) {
     for (name, group) in &groups.0 {
-        let deployed = (group.deploy.as_ref()).and_then(|deploy| deploy_group(net, name, group, deploy, out));
+        let deployed = group
+            .deploy
+            .as_ref()
+            .and_then(|deploy| deploy_group(net, name, group, deploy, out));
         net.plan.kubernetes.deployed.extend(deployed);
     }
 }
@@ -170,7 +173,10 @@ pub(crate) fn object_variables(
     let variables = variables?.with("namespace", &"trialnet".into());
     let Some(state) = state else { return Some(variables) };
     let plan = &net.plan;
-    let chain = net.chain.filter(|_| !out.has_errors())?;
+    if out.has_errors() {
+        return None;
+    }
+    let chain = net.chain?;
     let addresses = placeholder_addresses(chain, plan);
     let outputs = chain.placeholder_outputs(plan);
     let mut group = RenderedGroup::new(chain, plan, &addresses, &outputs, state).ok()?;

@@ -14,9 +14,10 @@ use crate::validate::phase_results::CheckedNetwork;
 /// Stores in the plan whether blocks need transactions, and the interval after which they do not. Steps can promote a
 /// node or change its settings, so call this again once the plan has them.
 pub(crate) fn apply_empty_blocks(net: &mut CheckedNetwork) {
-    let Some(chain) = net.chain.filter(|_| net.nodes_known) else {
+    let Some(chain) = net.chain else { return };
+    if !net.nodes_known {
         return;
-    };
+    }
     let of_validators = list_validators(chain, &net.plan);
     if of_validators.iter().all(|(blocks, _)| *blocks == EmptyBlocks::ALWAYS) {
         return;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
+use serde_json::{Value, json};
 use trialnet_chain::keys::mnemonic;
 use trialnet_chain::variables::placeholder_addresses;
 use trialnet_chain::{Chain, chain_id, count_spare_senders, render_network};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::definition::Job;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::plan::secrets::saved::restore_plan;
@@ -211,9 +211,10 @@ fn find_downgrade(plan: &Plan, saved: &Manifest) -> Option<String> {
 /// Names a part of a chain definition that shapes the nodes' data, and that differs from that of the `old` network.
 fn find_changed_setup(own: &Network, old: &Network) -> Option<String> {
     let (own, old) = own.definition.as_ref().zip(old.definition.as_ref())?;
-    let has_changed = |job: &&Job| old.jobs.iter().all(|old| old.name != job.name || old.run != job.run);
-    if let Some(job) = own.jobs.iter().find(has_changed) {
-        return Some(format!("the job `{}`", job.name));
+    for job in &own.jobs {
+        if !old.jobs.iter().any(|old| old.name == job.name && old.run == job.run) {
+            return Some(format!("the job `{}`", job.name));
+        }
     }
     let genesis = own.genesis.as_ref()?;
     (own.files.get(genesis) != old.files.get(genesis)).then(|| format!("the file `{genesis}`"))
@@ -221,14 +222,17 @@ fn find_changed_setup(own: &Network, old: &Network) -> Option<String> {
 
 /// Describes the first setting of `plan`, which has no steps yet, that contradicts the state that `saved` has left.
 fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<String> {
-    let (own, old) = (&plan.network, &saved.network);
+    let own = &plan.network;
+    let old = &saved.network;
     if saved.upgrades().any(|(_, upgrade)| upgrade.keys.is_some()) {
         return Some("the run that saved the state has moved a validator's key".to_owned());
     }
     // Templates insert the ID into commands and configuration files, so it must not come unseen from an archive.
-    let is_plain = |char: char| char.is_ascii_alphanumeric() || "._-".contains(char);
-    if own.overrides.chain_id.is_none() && !chain_id(saved).chars().all(is_plain) {
-        let id = chain_id(saved);
+    let id = chain_id(saved);
+    let is_plain = id
+        .chars()
+        .all(|char| char.is_ascii_alphanumeric() || "._-".contains(char));
+    if own.overrides.chain_id.is_none() && !is_plain {
         return Some(format!(
             "the saved chain ID {id:?} has special characters, and `chain_id` does not state it"
         ));
@@ -236,8 +240,9 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
     if own.overrides.genesis_file.is_some() && own.overrides.genesis_file != old.overrides.genesis_file {
         return Some("the saved state was not made from this genesis file".to_owned());
     }
-    let digest = |network: &Network| network.data.genesis.as_ref().map(|genesis| genesis.digest.clone());
-    if digest(own) != digest(old) {
+    let [own_digest, old_digest] =
+        [own, old].map(|network| network.data.genesis.as_ref().map(|genesis| &genesis.digest));
+    if own_digest != old_digest {
         return Some("the genesis in the groups' `data` is not that of the saved state".to_owned());
     }
     if let Some(part) = find_changed_setup(own, old) {
@@ -245,9 +250,14 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             "{part} of the chain's definition has changed since the network was set up"
         ));
     }
-    let has_new_directory =
-        |name: &&String| saved.node_index(name).is_some() && !old.data.directories.contains_key(*name);
-    if let Some(name) = (own.data.directories.keys().find(has_new_directory)).filter(|_| old.data.state_dir.is_some()) {
+    let mut new_directories = own
+        .data
+        .directories
+        .keys()
+        .filter(|name| !old.data.directories.contains_key(*name));
+    if old.data.state_dir.is_some()
+        && let Some(name) = new_directories.find(|name| saved.node_index(name).is_some())
+    {
         return Some(format!(
             "the `data` of its group would replace the data that {name} has"
         ));
@@ -262,11 +272,13 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             "the saved state does not contain its large genesis file, so `genesis.from` must name it".to_owned(),
         );
     }
-    let genesis_keys = |node: &Node| {
-        let mut values = node.config.clone();
-        values.retain(|key, _| chain.configuration().is_in_genesis(key));
-        serde_json::json!(values).to_string()
-    };
+    find_account_difference(own, old).or_else(|| find_genesis_difference(plan, saved, chain))
+}
+
+/// Describes the first value that the genesis of `plan` would have, and that of `saved` does not.
+fn find_genesis_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<String> {
+    let own = &plan.network;
+    let old = &saved.network;
     let mut settings = vec![
         (
             "the chain".to_owned(),
@@ -279,18 +291,15 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             Some(describe_validators(saved)),
         ),
     ];
-    settings.extend(
-        own.overrides
-            .chain_id
-            .clone()
-            .map(|id| ("the chain ID".to_owned(), id, Some(chain_id(saved)))),
-    );
+    if let Some(id) = &own.overrides.chain_id {
+        settings.push(("the chain ID".to_owned(), id.clone(), Some(chain_id(saved))));
+    }
     for node in &own.nodes {
         if let Some(index) = saved.node_index(&node.name) {
             settings.push((
                 format!("the `config` of {}", node.name),
-                genesis_keys(node),
-                Some(genesis_keys(&old.nodes[index])),
+                json!(in_genesis(&node.config, chain)).to_string(),
+                Some(json!(in_genesis(&old.nodes[index].config, chain)).to_string()),
             ));
         }
     }
@@ -301,18 +310,8 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
             old.overrides.accounts.get(name).cloned(),
         ));
     }
-    if let Some(difference) = find_account_difference(own, old) {
-        return Some(difference);
-    }
-    let genesis_values = |network: &Network| {
-        let mut values = network.config.clone();
-        values.retain(|key, _| chain.configuration().is_in_genesis(key));
-        values.extend(network.overrides.config_templates.clone());
-        values.extend(network.overrides.genesis_fields.clone());
-        values
-    };
-    let old_values = genesis_values(old);
-    for (key, value) in genesis_values(own) {
+    let old_values = genesis_values(old, chain);
+    for (key, value) in genesis_values(own, chain) {
         settings.push((
             format!("`{key}`"),
             value.to_string(),
@@ -323,6 +322,21 @@ fn find_difference(plan: &Plan, saved: &Plan, chain: &dyn Chain) -> Option<Strin
         (name, own, Some(old)) => Some(format!("{name} is {own} here, but {old} in the saved state")),
         (name, _, None) => Some(format!("the saved state does not have {name}")),
     }
+}
+
+/// Returns the part of `config` that the chain writes into its genesis.
+fn in_genesis(config: &BTreeMap<String, Value>, chain: &dyn Chain) -> BTreeMap<String, Value> {
+    let mut values = config.clone();
+    values.retain(|key, _| chain.configuration().is_in_genesis(key));
+    values
+}
+
+/// Returns all values that the scenario sets in the genesis of `network`, by key.
+fn genesis_values(network: &Network, chain: &dyn Chain) -> BTreeMap<String, Value> {
+    let mut values = in_genesis(&network.config, chain);
+    values.extend(network.overrides.config_templates.clone());
+    values.extend(network.overrides.genesis_fields.clone());
+    values
 }
 
 /// Describes an account whose key is not that of the saved network `old`, or is no longer known.
@@ -354,18 +368,15 @@ fn inherit(plan: &mut Plan, manifest: Manifest, path: PathBuf, chain: &dyn Chain
         digest,
         ..
     } = manifest;
-    // A directory that the saved run did not start from replaces the node's saved data.
-    let has_new_directory = |name: &str| {
-        plan.network.data.directories.contains_key(name) && !saved.network.data.directories.contains_key(name)
-    };
-    heights.retain(|name, _| plan.target_names().any(|known| known == name) && !has_new_directory(name));
+    heights.retain(|name, _| {
+        // A directory that the saved run did not start from replaces the node's saved data.
+        let has_new_directory =
+            plan.network.data.directories.contains_key(name) && !saved.network.data.directories.contains_key(name);
+        plan.target_names().any(|known| known == name) && !has_new_directory
+    });
     let network = &mut plan.network;
     let old = saved.network.clone();
-    network.config.extend(
-        old.config
-            .into_iter()
-            .filter(|(key, _)| chain.configuration().is_in_genesis(key)),
-    );
+    network.config.extend(in_genesis(&old.config, chain));
     let mut config_templates = old.overrides.config_templates;
     config_templates.retain(|key, _| chain.configuration().is_in_genesis(key));
     let own = std::mem::take(&mut network.overrides);

@@ -24,19 +24,21 @@ fn is_inline(manifest: &str) -> bool {
 pub(crate) fn read_manifests(manifests: &[At<String>], out: &mut Reporter<'_>) -> Option<Vec<TemplateText>> {
     let mut templates = Vec::new();
     for manifest in manifests {
-        templates.push(match is_inline(manifest) {
-            true => Some(TemplateText::Inline(manifest.value.clone())),
-            false => refer_to_template(manifest, out),
-        });
+        if is_inline(manifest) {
+            templates.push(Some(TemplateText::Inline(manifest.value.clone())));
+        } else {
+            templates.push(refer_to_template(manifest, out));
+        }
     }
     templates.into_iter().collect()
 }
 
 /// Renders a manifest with `variables`, and reports it unless its documents are objects.
 pub(super) fn check_manifest(manifest: &At<String>, variables: &Variables, out: &mut Reporter<'_>) -> Option<()> {
-    let template = match is_inline(manifest) {
-        true => manifest.clone(),
-        false => include_template(manifest, out)?.spanned_text(),
+    let template = if is_inline(manifest) {
+        manifest.clone()
+    } else {
+        include_template(manifest, out)?.spanned_text()
     };
     if template.trim().is_empty() {
         let help = "add an object to it, or remove it from `manifests`";
@@ -83,9 +85,10 @@ fn find_line(span: &Span, rendered: &str, number: usize, out: &Reporter<'_>) -> 
     let has_same_lines = written.lines().count() == lines.len() && !written.starts_with(['"', '\'']);
     let mut start = span.start;
     for (own_index, line) in written.split_inclusive('\n').enumerate() {
-        let is_source = match has_same_lines {
-            true => own_index == index,
-            false => lines.get(index) == Some(&line.trim_end_matches('\n')),
+        let is_source = if has_same_lines {
+            own_index == index
+        } else {
+            lines.get(index) == Some(&line.trim_end_matches('\n'))
         };
         if is_source {
             return start..start + line.trim_end().len();

@@ -144,13 +144,12 @@ struct PatchCheck<'a, 'r> {
 impl PatchCheck<'_, '_> {
     /// Returns the span of the key that sets the field at `path`, or else that of the whole patch.
     fn locate(&self, path: &str) -> Span {
-        let sets_field = |key: &&At<String>| path.starts_with(key.as_str()) || key.starts_with(path);
-        self.patch
-            .keys
-            .iter()
-            .find(sets_field)
-            .map_or(&self.patch.at, |key| &key.at)
-            .clone()
+        for key in &self.patch.keys {
+            if path.starts_with(key.as_str()) || key.starts_with(path) {
+                return key.at.clone();
+            }
+        }
+        self.patch.at.clone()
     }
 
     fn reject(&mut self, path: &str, reason: &str) {
@@ -181,12 +180,13 @@ impl PatchCheck<'_, '_> {
 
     /// Returns the items of a list, each after its merge `key`. Rejects any other value.
     fn require_list<'v>(&mut self, path: &str, key: &str, value: &'v Value) -> Vec<(&'v str, &'v Value)> {
-        let with_key = |item: &'v Value| Some((item[key].as_str()?, item));
-        let items: Option<Vec<_>> = value.as_array().and_then(|items| items.iter().map(with_key).collect());
-        if items.is_none() {
-            self.reject_type(path, &format!("a list whose items have a `{key}`"));
+        if let Some(items) = value.as_array()
+            && let Some(keyed) = items.iter().map(|item| Some((item[key].as_str()?, item))).collect()
+        {
+            return keyed;
         }
-        items.unwrap_or_default()
+        self.reject_type(path, &format!("a list whose items have a `{key}`"));
+        Vec::new()
     }
 
     fn check_object(&mut self, kind: PatchKind, fields: &Value) {

@@ -35,7 +35,10 @@ pub(super) fn validate_publish(net: &CheckedNetwork, table: &Config, out: &mut R
 /// Returns the node or service, and the port, that a key of the form `[NODE.]PORT` names.
 fn find_target(net: &CheckedNetwork, key: &At<String>, out: &mut Reporter<'_>) -> Option<(String, String)> {
     let plan = &net.plan;
-    let chain = net.chain.filter(|_| net.nodes_known)?;
+    if !net.nodes_known {
+        return None;
+    }
+    let chain = net.chain?;
     let (node, port) = key.split_once('.').unwrap_or((&plan.network.nodes.first()?.name, key));
     let names: Vec<&str> = plan.target_names().map(String::as_str).collect();
     let node = out.find_name(
@@ -46,7 +49,10 @@ fn find_target(net: &CheckedNetwork, key: &At<String>, out: &mut Reporter<'_>) -
     )?;
     let ports: Vec<String> = match plan.service(&node) {
         Some(service) => service.component.ports.keys().cloned().collect(),
-        None => (chain.layout(&plan.network).ports.into_iter())
+        None => chain
+            .layout(&plan.network)
+            .ports
+            .into_iter()
             .map(|port| port.name.into_owned())
             .collect(),
     };
@@ -67,16 +73,17 @@ fn find_target(net: &CheckedNetwork, key: &At<String>, out: &mut Reporter<'_>) -
 
 fn parse_address(value: &At<Value>, out: &mut Reporter<'_>) -> Option<SocketAddr> {
     let text = value.as_str().map_or_else(|| value.value.to_string(), str::to_owned);
-    let number = text.trim_prefix("localhost:").parse::<u16>();
-    let address = number
-        .map(|number| (Ipv4Addr::LOCALHOST, number).into())
-        .or_else(|_| text.parse::<SocketAddr>());
-    address
-        .ok()
-        .filter(|address| address.ip().is_loopback() && address.port() > 0)
-        .or_else(|| {
-            let message = format!("`{text}` is not a port number or a loopback address");
-            let help = "write 26657 or \"127.0.0.1:26657\"; trialnet opens no port to other hosts";
-            out.reject(code::OUT_OF_RANGE, &value.at, message, "invalid address", help)
-        })
+    let address = match text.trim_prefix("localhost:").parse::<u16>() {
+        Ok(port) => Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
+        Err(_) => text.parse(),
+    };
+    if let Ok(address) = address
+        && address.ip().is_loopback()
+        && address.port() > 0
+    {
+        return Some(address);
+    }
+    let message = format!("`{text}` is not a port number or a loopback address");
+    let help = "write 26657 or \"127.0.0.1:26657\"; trialnet opens no port to other hosts";
+    out.reject(code::OUT_OF_RANGE, &value.at, message, "invalid address", help)
 }

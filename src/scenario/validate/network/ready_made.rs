@@ -8,7 +8,7 @@ use trialnet_chain::{Chain, ReadyMadeHome};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
-use trialnet_model::{Action, Condition, Expect, Keys, Network, Node, Plan, Role, Step, count};
+use trialnet_model::{Action, Condition, Expect, Keys, Network, Plan, Role, Step, count};
 use trialnet_template::Variables;
 
 use super::initial_data::has_own_volumes;
@@ -25,11 +25,14 @@ pub(super) fn apply_directories(plan: &mut Plan, chain: &dyn Chain, keys: &raw::
     let own_config = plan.network.config.clone();
     let mut genesis_span = None;
     for (name, group) in keys.groups.iter().flat_map(|groups| &groups.0) {
-        let Some(data) = group.data.as_ref().filter(|data| has_own_volumes(plan, &data.key, out)) else {
+        let Some(data) = &group.data else { continue };
+        if !has_own_volumes(plan, &data.key, out) {
             continue;
-        };
+        }
         let Some(from) = &data.0.from else { continue };
-        data.0.to.iter().for_each(|to| check_home_path(to, out));
+        if let Some(to) = &data.0.to {
+            check_home_path(to, out);
+        }
         let network = &mut plan.network;
         network.initial_height = None;
         for (path, nodes) in render_paths(network, name, from, out) {
@@ -48,21 +51,28 @@ pub(super) fn apply_directories(plan: &mut Plan, chain: &dyn Chain, keys: &raw::
             }
             // Nodes cannot share an identity.
             if nodes.len() > 1 || network.keys == Keys::InPlace {
-                (home.peer_id, home.consensus_key) = (None, None);
+                home.peer_id = None;
+                home.consensus_key = None;
             }
-            if let Some((time, timeouts)) = home.timing.take().filter(|_| keys.block_time.is_none()) {
+            if let Some((time, timeouts)) = home.timing.take()
+                && keys.block_time.is_none()
+            {
                 network.block_time = time;
                 home.config.extend(timeouts);
             }
             home.config.retain(|key, _| !own_config.contains_key(key));
-            if let Some(genesis) = home.genesis.take().filter(|_| network.overrides.genesis_file.is_none()) {
+            if let Some(genesis) = home.genesis.take()
+                && network.overrides.genesis_file.is_none()
+            {
                 add_genesis(network, genesis, &from.at, out);
                 genesis_span.get_or_insert(&from.at);
             }
             add_home(network, &nodes, (path, to), home);
         }
     }
-    if let Some(span) = genesis_span.filter(|_| out.error_count() == known_errors) {
+    if let Some(span) = genesis_span
+        && out.error_count() == known_errors
+    {
         reject_genesis_keys(&plan.network, chain, keys, out);
         adopt_validators(&mut plan.network, keys, span, out);
     }
@@ -198,7 +208,10 @@ fn add_genesis(network: &mut Network, genesis: ReadyMadeGenesis, span: &Span, ou
 /// Reports the keys that would change the ready-made genesis.
 fn reject_genesis_keys(network: &Network, chain: &dyn Chain, keys: &raw::Network, out: &mut Reporter<'_>) {
     let genesis = network.data.genesis.as_ref();
-    let other_id = (keys.chain_id.as_ref()).filter(|id| genesis.is_some_and(|genesis| genesis.chain_id != id.value));
+    let other_id = keys
+        .chain_id
+        .as_ref()
+        .filter(|id| genesis.is_some_and(|genesis| genesis.chain_id != id.value));
     let config = keys
         .config
         .iter()
@@ -224,29 +237,23 @@ fn reject_genesis_keys(network: &Network, chain: &dyn Chain, keys: &raw::Network
 
 /// Gives each validator the voting power that the ready-made genesis has for its key.
 fn adopt_validators(network: &mut Network, keys: &raw::Network, span: &Span, out: &mut Reporter<'_>) {
-    let mut unused = network
-        .data
-        .genesis
-        .as_ref()
-        .map(|genesis| genesis.powers.clone())
-        .unwrap_or_default();
+    let Some(genesis) = &network.data.genesis else { return };
+    let mut unused = genesis.powers.clone();
     // The application may choose the validators when the chain starts.
     if unused.is_empty() {
         return;
     }
     let total = unused.len();
-    let sets_power = |node: &Node| {
-        let mut groups = keys.groups.iter().flat_map(|groups| &groups.0);
-        groups.any(|(name, group)| name.value == node.group && group.power.is_some())
-    };
     for node in &mut network.nodes {
+        let mut groups = keys.groups.iter().flat_map(|groups| &groups.0);
+        let sets_power = groups.any(|(name, group)| name.value == node.group && group.power.is_some());
         let key = network
             .data
             .directories
             .get(&node.name)
             .and_then(|home| home.consensus_key.as_ref());
         let (message, help) = match (node.role, key.and_then(|key| unused.remove(key))) {
-            (Role::Validator, Some(power)) if sets_power(node) && node.power != power => (
+            (Role::Validator, Some(power)) if sets_power && node.power != power => (
                 format!(
                     "{} has the power {} here, but {power} in the genesis",
                     node.name, node.power
@@ -272,7 +279,8 @@ fn adopt_validators(network: &mut Network, keys: &raw::Network, span: &Span, out
         return;
     }
     if !unused.is_empty() {
-        let (listed, known) = (count(total, "validator"), total - unused.len());
+        let listed = count(total, "validator");
+        let known = total - unused.len();
         let message = format!("the genesis in `data` has {listed}, but the scenario has {known}");
         let help = format!("write `validators = {total}`; a validator that should not run needs `start = \"manual\"`");
         out.report(code::DATA, span, message, "these directories", help);

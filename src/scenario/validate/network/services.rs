@@ -6,7 +6,7 @@ use trialnet_chain::definition::service::service_layout;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::service::{Readiness, Service, ServiceStart};
-use trialnet_model::{Action, RpcData, Step};
+use trialnet_model::{Action, RpcData};
 use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::kubernetes::validate_resources;
@@ -101,12 +101,12 @@ pub(crate) fn validate_service_start(
 ) -> Option<Readiness> {
     let net = &steps.net;
     let service = net.plan.services[index].clone();
-    let starts = |step: &&Step| matches!(&step.action, Action::Start { nodes } if nodes.contains(&service.name));
-    let start = net.plan.steps.iter().find(starts).map(|step| step.index);
+    let mut planned = net.plan.steps.iter();
+    let start = planned.find(|step| matches!(&step.action, Action::Start { nodes } if nodes.contains(&service.name)));
     let after_named_steps = steps.ids.last().map_or(0, |step| step.index + 1);
     // A manual service that no step starts is still of use in a session.
     let position = match service.start {
-        ServiceStart::Manual => start.unwrap_or(after_named_steps),
+        ServiceStart::Manual => start.map_or(after_named_steps, |step| step.index),
         ServiceStart::Auto | ServiceStart::WithNodes => 0,
     };
     let ctx = steps.context(position, "start", &raw.key);
@@ -150,12 +150,20 @@ fn validate_readiness(
     variables: &Variables,
     out: &mut Reporter<'_>,
 ) -> Option<Readiness> {
-    let has_only = |key| raw.present.other_than(&[key]).is_none();
-    let has_pointer = (raw.request.request.iter().chain(&raw.request.grpc)).any(|text| text.contains('#'));
+    let has_pointer = raw
+        .request
+        .request
+        .iter()
+        .chain(&raw.request.grpc)
+        .any(|text| text.contains('#'));
     let layout = service_layout(service);
     match (&raw.log, &raw.request.transport.port) {
-        (Some(text), _) if has_only("log") && !text.trim().is_empty() => Some(Readiness::Log(text.value.clone())),
-        (_, Some(port)) if has_only("port") => find_port(port, &layout, out).map(Readiness::Port),
+        (Some(text), _) if raw.present.other_than(&["log"]).is_none() && !text.trim().is_empty() => {
+            Some(Readiness::Log(text.value.clone()))
+        }
+        (_, Some(port)) if raw.present.other_than(&["port"]).is_none() => {
+            find_port(port, &layout, out).map(Readiness::Port)
+        }
         (None, _) if !has_pointer => {
             let request = validate_request(net, &raw.request, &raw.key, RequestScope::new(variables, &layout), out)?;
             Some(Readiness::Request(Box::new(request)))
@@ -171,13 +179,18 @@ fn validate_readiness(
 /// Returns the ports and components that each of the selected nodes and services has.
 pub(crate) fn common_layout(net: &CheckedNetwork, selectors: Option<&At<raw::Selectors>>) -> Option<NodeLayout> {
     let of_nodes = net.chain?.layout(&net.plan.network);
-    let layout = |name: &At<String>| net.plan.service(name).map_or_else(|| of_nodes.clone(), service_layout);
-    let intersect = |mut one: NodeLayout, other: NodeLayout| {
-        one.ports
-            .retain(|port| other.ports.iter().any(|known| known.name == port.name));
-        one.components.retain(|name| other.components.contains(name));
-        one
+    let mut layouts = selectors
+        .into_iter()
+        .flat_map(|selectors| selectors.iter())
+        .map(|name| net.plan.service(name).map_or_else(|| of_nodes.clone(), service_layout));
+    let Some(mut common) = layouts.next() else {
+        return Some(of_nodes);
     };
-    let common = selectors.and_then(|selectors| selectors.iter().map(layout).reduce(intersect));
-    Some(common.unwrap_or(of_nodes))
+    for other in layouts {
+        common
+            .ports
+            .retain(|port| other.ports.iter().any(|known| known.name == port.name));
+        common.components.retain(|name| other.components.contains(name));
+    }
+    Some(common)
 }

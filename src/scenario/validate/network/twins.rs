@@ -76,11 +76,8 @@ pub(super) fn link_twins(
     for (name, selectors) in twin_peers {
         let twin = net.plan.node_index(&name)?;
         let peers = &select_in_network(net, selectors, Selectable::WITH_FAULT_NODES, out)? - &[twin].into();
-        if own_peers
-            .insert(twin, peers.clone())
-            .is_some_and(|earlier| earlier != peers)
-            || peers.is_empty()
-        {
+        let earlier = own_peers.insert(twin, peers.clone());
+        if earlier.is_some_and(|earlier| earlier != peers) || peers.is_empty() {
             let help = "a twin keeps its peers for the whole run; list the same other nodes in each `twin` step";
             return out.reject(
                 code::TWIN,
@@ -99,24 +96,18 @@ pub(super) fn link_twins(
             links.extend(dials.into_iter().map(|(from, to)| (pair[from], pair[to])));
         }
     }
-    let twins: Vec<_> = net
-        .plan
-        .double_signers()
-        .filter(|(twin, _)| !own_peers.contains_key(twin))
-        .collect();
-    let twin_of = |node| {
-        twins
-            .iter()
-            .find_map(|&(twin, validator)| (validator == node).then_some(twin))
-    };
+    let mut twin_of = BTreeMap::new();
+    for (twin, validator) in net.plan.double_signers() {
+        if !own_peers.contains_key(&twin) {
+            twin_of.entry(validator).or_insert(twin);
+        }
+    }
     for &(from, to) in &net.plan.network.links {
-        let from_twin = twin_of(from);
-        let to_twin = twin_of(to);
-        links.extend(
-            [from_twin.zip(Some(to)), Some(from).zip(to_twin), from_twin.zip(to_twin)]
-                .iter()
-                .flatten(),
-        );
+        let from_twin = twin_of.get(&from).copied();
+        let to_twin = twin_of.get(&to).copied();
+        links.extend(from_twin.map(|twin| (twin, to)));
+        links.extend(to_twin.map(|twin| (from, twin)));
+        links.extend(from_twin.zip(to_twin));
     }
     net.plan.network.links.extend(links);
     Some(())

@@ -37,32 +37,38 @@ pub(super) fn validate_versions(
             _ => net.chain.and_then(|chain| chain.version(name)).unwrap_or_default(),
         };
         // A key with a parse error must not also be reported as missing.
-        let unread = |key: &str| version.present.has(key).then(String::new);
-        let text = |key: &str, own: Option<String>, known: Option<String>| own.or(known).or_else(|| unread(key));
-        // The file overrides the chain's defaults. Where images run, a version is either an image or a binary: the
-        // file's image takes precedence over any binary, and the file's binary over the chain's default image.
-        let images = out.options.backend.properties().runs_images;
+        let text = |key: &str, value: Option<String>| value.or_else(|| version.present.has(key).then(String::new));
         let has_binary = own.binary.is_some();
         let has_image = own.image.is_some();
         let components = version.components.iter().flat_map(|components| &components.value.0);
         let components = components.map(|(name, keys)| (name.value.clone(), validate_executable(keys, out)));
         let known_binary = known.binary.as_deref().and_then(|binary| binary.rsplit('/').next());
-        let replaced_binary = own.replaced_binary.or(known_binary.map(str::to_owned));
-        let version = Version {
-            replaced_binary: replaced_binary.filter(|_| images && has_image),
+        let mut merged = Version {
+            replaced_binary: own.replaced_binary.or(known_binary.map(str::to_owned)),
             components: known.components.into_iter().chain(components).collect(),
-            binary: text("binary", own.binary, known.binary).filter(|_| !(images && has_image)),
-            download: (if has_binary { own.download } else { known.download }).filter(|_| !(images && has_image)),
-            image: text("image", own.image, known.image).filter(|_| !(images && has_binary)),
-            program: text("program", own.program, known.program),
+            binary: text("binary", own.binary.or(known.binary)),
+            download: if has_binary { own.download } else { known.download },
+            image: text("image", own.image.or(known.image)),
+            program: text("program", own.program.or(known.program)),
             user: own.user,
             reported_version: text(
                 "reported_version",
-                version.reported_version.value(),
-                known.reported_version,
+                version.reported_version.value().or(known.reported_version),
             ),
         };
-        declared.push((name.value.clone(), version));
+        // The file overrides the chain's defaults. Where images run, a version is either an image or a binary: the
+        // file's image takes precedence over any binary, and the file's binary over the chain's default image.
+        let runs_images = out.options.backend.properties().runs_images;
+        if runs_images && has_image {
+            merged.binary = None;
+            merged.download = None;
+        } else {
+            merged.replaced_binary = None;
+        }
+        if runs_images && has_binary {
+            merged.image = None;
+        }
+        declared.push((name.value.clone(), merged));
     }
     declared
 }
@@ -181,8 +187,10 @@ pub(crate) fn check_combined_config(
         return;
     };
     let configuration = chain.configuration();
-    let error = |own| configuration.check_combined_config(&net.plan.network, own).err();
-    if let Some(error) = nodes.iter().find_map(error) {
+    if let Some(error) = nodes
+        .iter()
+        .find_map(|own| configuration.check_combined_config(&net.plan.network, own).err())
+    {
         out.report(code::CONFIG, &config.key, error.message, "conflicting settings", "")
             .help = error.help;
     }
