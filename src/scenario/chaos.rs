@@ -11,7 +11,7 @@ use trialnet_model::duration::format_exact;
 use trialnet_model::quorum::effects::{effects_of, net_of};
 use trialnet_model::quorum::{ConsensusModel, Effect, ExpectedLiveness, NetworkModel, evaluate};
 use trialnet_model::random::SeededRng;
-use trialnet_model::{Capability, Fault, FaultDuration, Impairment, LinkSet, Ms, Plan, ScheduledFault};
+use trialnet_model::{Capability, Fault, FaultDuration, LinkSet, Ms, Plan, ScheduledFault};
 
 use crate::fault_type::FaultType;
 use crate::step::{FaultDraft, FaultSpec};
@@ -68,14 +68,18 @@ impl ScheduleParams {
 
     /// Returns the interval at which all faults fit with any seed, even if the budget allows only one at a time.
     pub(super) fn sustainable_interval(&self, plan: &Plan) -> Ms {
-        let longest = |(kind, _): &(&str, u64)| match *kind {
-            "kill" if !plan.all_nodes_have(Capability::Supervisor) => KUBELET_RESTART_TIME,
-            "restart" => RESTART_TIME,
-            // Faults of other kinds run during a twin.
-            "twin" if self.kinds.len() == 1 => self.fault_duration.1 * TWIN_DURATION_FACTOR,
-            _ => self.fault_duration.1,
-        };
-        self.kinds.iter().map(longest).fold(TICK, Ms::max) + self.margin
+        let mut longest = TICK;
+        for (kind, _) in &self.kinds {
+            let time = match *kind {
+                "kill" if !plan.all_nodes_have(Capability::Supervisor) => KUBELET_RESTART_TIME,
+                "restart" => RESTART_TIME,
+                // Faults of other kinds run during a twin.
+                "twin" if self.kinds.len() == 1 => self.fault_duration.1 * TWIN_DURATION_FACTOR,
+                _ => self.fault_duration.1,
+            };
+            longest = longest.max(time);
+        }
+        longest + self.margin
     }
 }
 
@@ -188,13 +192,18 @@ pub(super) fn generate_schedule(
         };
         generator.run()
     };
-    let is_complete = |schedule: &Generated| schedule.faults.len() == params.requested_faults(plan);
+    let requested = params.requested_faults(plan);
     let schedule = generate(true);
-    if is_complete(&schedule) {
+    if schedule.faults.len() == requested {
         return schedule;
     }
     // Faults with several targets may have taken the room of the missing ones.
-    Some(generate(false)).filter(is_complete).unwrap_or(schedule)
+    let simpler = generate(false);
+    if simpler.faults.len() == requested {
+        simpler
+    } else {
+        schedule
+    }
 }
 
 /// The state while a schedule is generated.
@@ -238,7 +247,8 @@ impl Generator<'_> {
 
     /// Returns all kinds in the order in which to try them for the next of the `remaining` faults.
     fn draw_kinds(&mut self, remaining: usize) -> Vec<&'static str> {
-        let (mut weights, mut kinds) = (self.params.kinds.clone(), Vec::new());
+        let mut weights = self.params.kinds.clone();
+        let mut kinds = Vec::new();
         while let Some(kind) = self.rng.weighted(&weights) {
             weights.retain(|(other, _)| *other != kind);
             kinds.push(kind);
@@ -248,31 +258,35 @@ impl Generator<'_> {
             kinds.sort_by_key(|kind| !unused.contains(kind));
         }
         // Waiting for the end of a twin would hold up the faults that are meant to run during it.
-        let is_reserved = |node| self.reservations.iter().any(|held| held.nodes.contains(&node));
         let mut twins = self.plan.double_signers();
-        if twins.all(|(twin, validator)| is_reserved(twin) || !self.params.twinned.contains(&validator)) {
+        if twins.all(|(twin, validator)| self.is_reserved(twin) || !self.params.twinned.contains(&validator)) {
             kinds.sort_by_key(|kind| *kind == "twin");
         }
         kinds
     }
 
+    fn is_reserved(&self, node: usize) -> bool {
+        self.reservations.iter().any(|held| held.nodes.contains(&node))
+    }
+
     /// Draws a fault of this `kind`, and finds its first possible start from `earliest` on. Returns `None` if it does
     /// not fit the budget even without other faults.
     fn place(&mut self, kind: &'static str, earliest: Ms) -> Option<Placement> {
-        let (plan, params) = (self.plan, self.params);
+        let Self { plan, params, .. } = *self;
         let drawn = Drawn::new(plan, params, kind, &mut self.rng);
-        let target_count = match self.allows_several_targets && self.rng.one_in(MULTI_NODE_ODDS) {
-            true => 2 + self.rng.below(params.nodes.len() as u64) as usize,
-            false => 1,
-        };
+        let mut target_count = 1;
+        if self.allows_several_targets && self.rng.one_in(MULTI_NODE_ODDS) {
+            target_count = 2 + self.rng.below(params.nodes.len() as u64) as usize;
+        }
         let mut candidates = self.rng.shuffled(&params.nodes);
         candidates.retain(|node| self.restarts[*node] < MAX_KUBELET_RESTARTS);
         candidates.retain(|node| kind != "twin" || params.twinned.contains(node));
         let id = format!("chaos-{}", self.schedule.faults.len() + 1);
         let ends = self.reservations.iter().map(|reservation| reservation.until);
-        std::iter::once(earliest).chain(ends).find_map(|at| {
+        for at in std::iter::once(earliest).chain(ends) {
             let active = &self.reservations[self.reservations.partition_point(|held| held.until <= at)..];
-            let (mut targets, mut largest) = (BTreeSet::new(), None);
+            let mut targets = BTreeSet::new();
+            let mut largest = None;
             for node in &candidates {
                 if targets.len() == target_count {
                     break;
@@ -283,15 +297,20 @@ impl Generator<'_> {
                 };
                 let nodes = reserved_nodes(plan, &fault, &more);
                 if fits_budget(plan, &self.net, params.budget, active, &nodes, &fault) {
-                    (targets, largest) = (more, Some(fault));
+                    targets = more;
+                    largest = Some(fault);
                 }
             }
-            Some(Placement {
-                kind,
-                targets,
-                scheduled: ScheduledFault { at, fault: largest? },
-            })
-        })
+            if let Some(fault) = largest {
+                let scheduled = ScheduledFault { at, fault };
+                return Some(Placement {
+                    kind,
+                    targets,
+                    scheduled,
+                });
+            }
+        }
+        None
     }
 
     fn add(&mut self, placement: Placement) {
@@ -337,16 +356,18 @@ pub(super) fn first_quorum_risk(
     schedule: &[ScheduledFault],
 ) -> Option<(usize, String)> {
     let net = net_of(plan, consensus);
-    (0..schedule.len()).find_map(|last| {
-        let now = schedule[last].at;
-        let is_active = |timed: &&ScheduledFault| timed.at + active_time(&timed.fault) > now;
-        let effects: Vec<Effect> = (schedule[..=last].iter().filter(is_active))
+    for (index, latest) in schedule.iter().enumerate() {
+        let effects: Vec<Effect> = schedule[..=index]
+            .iter()
+            .filter(|timed| timed.at + active_time(&timed.fault) > latest.at)
             .flat_map(|timed| quorum_effects(plan, &timed.fault))
             .collect();
         let analysis = evaluate(&net, &effects);
-        (!effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress)
-            .then_some((last, analysis.explanation))
-    })
+        if !effects.is_empty() && analysis.liveness != ExpectedLiveness::MustProgress {
+            return Some((index, analysis.explanation));
+        }
+    }
+    None
 }
 
 /// Returns how long a scheduled fault is active: its duration, or else the assumed time for a restart.
@@ -393,15 +414,18 @@ fn fits_budget(
         return false;
     }
     // A link fault that affects no link would have no effect.
-    let has_links = |node: &usize| plan.network.links.iter().any(|(a, b)| a == node || b == node);
-    let is_effective = |(links, _): (&LinkSet, Impairment)| match links {
-        // The chosen nodes must also be the side that is cut off, not the side that makes progress.
-        LinkSet::Between(_) => !fault.targets.nodes().is_empty() && plan.affected_nodes(fault) == *nodes,
-        LinkSet::OfTargets => nodes.iter().all(has_links),
-        LinkSet::Pairs(pairs) => !pairs.is_empty(),
-    };
-    if !fault.link_impairments().all(is_effective) {
-        return false;
+    for (links, _) in fault.link_impairments() {
+        let is_effective = match links {
+            // The chosen nodes must also be the side that is cut off, not the side that makes progress.
+            LinkSet::Between(_) => !fault.targets.nodes().is_empty() && plan.affected_nodes(fault) == *nodes,
+            LinkSet::OfTargets => nodes
+                .iter()
+                .all(|node| plan.network.links.iter().any(|(a, b)| a == node || b == node)),
+            LinkSet::Pairs(pairs) => !pairs.is_empty(),
+        };
+        if !is_effective {
+            return false;
+        }
     }
     let effects = active.iter().flat_map(|active| active.effects.clone());
     let effects: Vec<Effect> = effects.chain(quorum_effects(plan, fault)).collect();

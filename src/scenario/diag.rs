@@ -199,19 +199,22 @@ impl Diagnostics {
 
     fn render_without_source(&self, problem: &Problem) -> String {
         let (line, column) = self.line_column(problem);
-        let help = problem.help.as_ref().map(|help| format!("  help: {help}\n"));
-        let (code, file, message) = (problem.code, self.file_of(problem).0, &problem.message);
-        format!(
-            "{code}\n\n  {file}:{line}:{column}: {message}\n{}\n",
-            help.unwrap_or_default()
-        )
+        let (file, _) = self.file_of(problem);
+        let Problem { code, message, .. } = problem;
+        let help = match &problem.help {
+            Some(help) => format!("  help: {help}\n"),
+            None => String::new(),
+        };
+        format!("{code}\n\n  {file}:{line}:{column}: {message}\n{help}\n")
     }
 
     /// Returns a one-line summary with the numbers of errors and warnings.
     #[must_use]
     pub fn summary(&self) -> String {
-        let (errors, warnings): (Vec<_>, Vec<_>) =
-            (self.problems.iter()).partition(|problem| problem.severity == Severity::Error);
+        let (errors, warnings): (Vec<_>, Vec<_>) = self
+            .problems
+            .iter()
+            .partition(|problem| problem.severity == Severity::Error);
         let counts = [(errors.len(), "error"), (warnings.len(), "warning")].into_iter();
         let counts = counts.filter(|(number, _)| *number > 0);
         let counts: Vec<_> = counts.map(|(number, noun)| count_problems(number, noun)).collect();
@@ -231,7 +234,8 @@ fn count_problems(number: usize, noun: &str) -> String {
 
 /// Keeps only the first [`MAX_PROBLEMS`] errors, and as many warnings.
 fn drop_excess(problems: &mut Vec<Problem>) {
-    let (mut errors, mut warnings) = (0, 0);
+    let mut errors = 0;
+    let mut warnings = 0;
     problems.retain(|problem| {
         let seen = match problem.severity {
             Severity::Error => &mut errors,
@@ -410,8 +414,8 @@ impl Diagnostic for MietteProblem<'_> {
 
     fn labels(&self) -> Option<Box<dyn Iterator<Item = LabeledSpan> + '_>> {
         let first = LabeledSpan::new_primary_with_span(Some(self.problem.label.clone()), self.problem.span.clone());
-        let label = |(span, label): &(Span, String)| LabeledSpan::new_with_span(Some(label.clone()), span.clone());
-        let others = self.problem.related.iter().map(label);
+        let related = self.problem.related.iter();
+        let others = related.map(|(span, label)| LabeledSpan::new_with_span(Some(label.clone()), span.clone()));
         Some(Box::new(std::iter::once(first).chain(others)))
     }
 }
@@ -424,11 +428,14 @@ pub(crate) fn merge_problems(merged: &mut Vec<(Problem, Vec<String>)>, run: &Str
     problems.retain(|problem| seen.insert((problem.code, problem.span.start, problem.message.clone())));
     drop_excess(&mut problems);
     for problem in problems {
-        let identity = |problem: &Problem| (problem.code, problem.severity, problem.span.clone());
-        let same =
-            |(old, runs): &(Problem, Vec<String>)| runs.last() != Some(run) && identity(old) == identity(&problem);
-        match merged.iter().position(same) {
-            Some(index) => merged[index].1.push(run.clone()),
+        let same = merged.iter_mut().find(|(old, runs)| {
+            runs.last() != Some(run)
+                && old.code == problem.code
+                && old.severity == problem.severity
+                && old.span == problem.span
+        });
+        match same {
+            Some((_, runs)) => runs.push(run.clone()),
             None => merged.push((problem, vec![run.clone()])),
         }
     }

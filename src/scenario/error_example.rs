@@ -27,9 +27,14 @@ pub(crate) fn add_examples(mut diagnostics: Diagnostics, table: Option<&str>) ->
             Some(_) if root.contains_key("components") => reference::DEFINITION.split('.').collect(),
             Some(_) => Vec::new(),
         };
-        let is_located = find_in_table(root, problem.span.start, &mut path);
-        let mut example = find_example(path, problem).filter(|_| is_located);
-        if let Some((example, table)) = example.as_mut().zip(table) {
+        if !find_in_table(root, problem.span.start, &mut path) {
+            examples.push(None);
+            continue;
+        }
+        let mut example = find_example(path, problem);
+        if let Some(example) = &mut example
+            && let Some(table) = table
+        {
             example.text = example.text.trim_prefix(&*format!("[[{table}]]\n")).to_owned();
         }
         examples.push(example);
@@ -55,9 +60,9 @@ fn find_in_table<'a>(table: &'a DeTable<'_>, at: usize, path: &mut Vec<&'a str>)
 fn find_in_value<'a>(value: &'a DeValue<'_>, at: usize, path: &mut Vec<&'a str>) -> bool {
     match value {
         DeValue::Table(table) => find_in_table(table, at, path),
-        DeValue::Array(list) => {
-            (list.iter()).any(|element| find_in_value(element.get_ref(), at, path) || element.span().contains(&at))
-        }
+        DeValue::Array(list) => list
+            .iter()
+            .any(|element| find_in_value(element.get_ref(), at, path) || element.span().contains(&at)),
         _ => false,
     }
 }
@@ -75,9 +80,11 @@ fn find_example(mut path: Vec<&str>, problem: &Problem) -> Option<Example> {
     let example = owner.own_example()?;
     // The other paragraphs are the network and the earlier steps that this one needs.
     let wanted: Vec<&str> = key.location().1.split('.').collect();
-    let depth = |paragraph: &&str| count_keys(&toml::Value::Table(paragraph.parse().unwrap_or_default()), &wanted);
     let paragraphs: Vec<&str> = example.split("\n\n").collect();
-    let text = paragraphs.into_iter().rev().max_by_key(depth)?;
+    let text = paragraphs.into_iter().rev().max_by_key(|paragraph| {
+        let table = toml::Value::Table(paragraph.parse().unwrap_or_default());
+        count_keys(&table, &wanted)
+    })?;
     Some(Example {
         key: owner.name().to_owned(),
         text: text.to_owned(),
@@ -86,7 +93,8 @@ fn find_example(mut path: Vec<&str>, problem: &Problem) -> Option<Example> {
 
 /// Returns the key of the longest part of `path` that the language has.
 fn find_key(path: &[&str]) -> Option<&'static Key> {
-    let (mut found, mut prefix) = (None, String::new());
+    let mut found = None;
+    let mut prefix = String::new();
     let mut parts = path.iter();
     while let Some(part) = parts.next()
         && let Some(key) = reference::key(&format!("{prefix}{part}"))

@@ -30,16 +30,18 @@ pub(crate) fn check_keys(keys: &raw::Definition, base: &dyn Chain, source: &Sour
     let name = base.info().name;
     let mut problems = Vec::new();
     for (key, at) in keys.present.among(&[&IMPLEMENTED_KEYS[..], &FIXED_KEYS].concat()) {
-        let (message, help) = match source.is_builtin_at(at) {
-            true if FIXED_KEYS.contains(&key) => continue,
-            true => (
-                format!("`{name}` is written in Rust, so its definition cannot set `{key}`"),
-                "remove this key, or set `adapter.is_declarative`",
-            ),
-            false => (
+        let (message, help) = if !source.is_builtin_at(at) {
+            (
                 format!("a definition that extends `{name}` cannot set `{key}`"),
                 "remove this key, or write a whole definition without `extends`",
-            ),
+            )
+        } else if FIXED_KEYS.contains(&key) {
+            continue;
+        } else {
+            (
+                format!("`{name}` is written in Rust, so its definition cannot set `{key}`"),
+                "remove this key, or set `adapter.is_declarative`",
+            )
         };
         let problem = Problem::new(code::DEFINITION, at, message).label("built into this chain");
         problems.push(problem.help(help));

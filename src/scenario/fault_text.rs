@@ -57,16 +57,18 @@ fn plan_step(action: &str, chains: &'static ChainSet) -> Plan {
 /// Returns the variants of a fault that affect one node fewer.
 #[must_use]
 pub fn smaller_faults(plan: &Plan, fault: &Fault) -> Vec<Fault> {
-    let affected = match fault.impact().starts_double_signers() {
-        true => fault.targets.nodes().to_vec(),
-        false => plan.node_names(&plan.affected_nodes(fault)),
+    let affected = if fault.impact().starts_double_signers() {
+        fault.targets.nodes().to_vec()
+    } else {
+        plan.node_names(&plan.affected_nodes(fault))
     };
     let candidates = match fault.link_impairments().next() {
         Some((LinkSet::Between(sets), _)) if !plan.is_divided_into(sets) => sets.concat(),
         _ if affected.len() > 1 => affected.clone(),
         _ => Vec::new(),
     };
-    (candidates.iter())
+    candidates
+        .iter()
         .filter_map(|node| without_node(plan, fault, &affected, node))
         .collect()
 }
@@ -84,14 +86,22 @@ fn without_node(plan: &Plan, fault: &Fault, affected: &[NodeName], node: &NodeNa
             LinkSet::Pairs(pairs) => pairs.retain(|(a, b)| rest.contains(a) || rest.contains(b)),
             LinkSet::Between(sets) => {
                 let was_divided = plan.is_divided_into(sets);
-                sets.iter_mut().for_each(|set| set.retain(|other| other != node));
+                for set in sets.iter_mut() {
+                    set.retain(|other| other != node);
+                }
                 sets.retain(|set| !set.is_empty());
                 if was_divided {
                     // The node joins the side that makes progress.
-                    let unaffected = |set: &&mut Vec<NodeName>| !set.iter().any(|other| rest.contains(other));
-                    sets.iter_mut().find(unaffected)?.push(node.clone());
+                    let unaffected = sets
+                        .iter_mut()
+                        .find(|set| !set.iter().any(|other| rest.contains(other)))?;
+                    unaffected.push(node.clone());
                 }
-                linked.extend(Some(linked_nodes(plan, links)).filter(|ends| !ends.is_empty())?);
+                let ends = linked_nodes(plan, links);
+                if ends.is_empty() {
+                    return None;
+                }
+                linked.extend(ends);
             }
         }
     }

@@ -65,20 +65,22 @@ pub fn is_cluster_file(text: &str) -> bool {
 /// Returns whether `text`, the content of `file`, is a chain definition rather than a scenario.
 #[must_use]
 pub fn is_definition(file: &Path, text: &str) -> bool {
-    let shared = raw::keys_of::<raw::Definition>();
-    let is_scenario = |text: &str| {
-        let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
-        raw::keys_of::<raw::Scenario>()
-            .iter()
-            .any(|key| root.contains_key(*key) && !shared.contains(key))
-    };
     let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
     let name = file.display().to_string();
     let bases = compose::bases::read_lineage(&Source::new(&name, text), &mut Vec::new()).unwrap_or_default();
     // A definition has its own `format`, whereas a scenario can inherit it.
     (root.contains_key("components") || root.contains_key("extends") && root.contains_key("format"))
-        && !is_scenario(text)
-        && !bases.iter().any(|(_, text)| is_scenario(text))
+        && !has_scenario_keys(text)
+        && !bases.iter().any(|(_, text)| has_scenario_keys(text))
+}
+
+/// Returns whether a file has a top-level key that only a scenario can have.
+fn has_scenario_keys(text: &str) -> bool {
+    let shared = raw::keys_of::<raw::Definition>();
+    let root = raw::parse_document(text, &mut Vec::new()).unwrap_or_default();
+    raw::keys_of::<raw::Scenario>()
+        .iter()
+        .any(|key| root.contains_key(*key) && !shared.contains(key))
 }
 
 /// Returns the JSON Schema of a scenario after its base files and its parameters have been applied.

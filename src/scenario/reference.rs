@@ -110,10 +110,12 @@ impl FileKind {
     /// Returns the keys that have an example of their own: the faults, and then the others in the order of a file.
     #[must_use]
     pub fn keys_with_examples(self) -> Vec<&'static Key> {
-        let of_file = || keys().iter().filter(|key| key.location().0 == self);
-        let faults = of_file().filter(|key| key.is_fault());
-        let others = (self.examples()).filter_map(|(path, _)| of_file().find(|key| key.location().1 == path));
-        faults.chain(others).collect()
+        let of_file: Vec<&Key> = keys().iter().filter(|key| key.location().0 == self).collect();
+        let mut found: Vec<&Key> = of_file.iter().copied().filter(|key| key.is_fault()).collect();
+        for (path, _) in self.examples() {
+            found.extend(of_file.iter().find(|key| key.location().1 == path));
+        }
+        found
     }
 }
 
@@ -137,18 +139,22 @@ pub fn key(path: &str) -> Option<&'static Key> {
 /// Returns the keys whose paths end with the dotted `name`, which may leave out or fill in each `NAME`.
 #[must_use]
 pub fn search(name: &str) -> Vec<&'static Key> {
-    let wanted = || name.rsplit('.');
-    let matches = |key: &&Key| {
-        let (mut parts, mut fixed) = (
-            key.path.rsplit('.'),
-            key.path.rsplit('.').filter(|part| *part != ANY_NAME),
-        );
-        wanted().all(|word| fixed.next() == Some(word))
-            || wanted().all(|word| parts.next().is_some_and(|part| part == word || part == ANY_NAME))
-    };
-    let is_repeated = |key: &&Key| REPEATING_TABLES.iter().any(|table| key.path.starts_with(table));
-    let (repeated, original): (Vec<_>, Vec<_>) = keys().iter().filter(matches).partition(is_repeated);
+    let (repeated, original): (Vec<_>, Vec<_>) = keys()
+        .iter()
+        .filter(|key| ends_with_name(&key.path, name))
+        .partition(|key| REPEATING_TABLES.iter().any(|table| key.path.starts_with(table)));
     if original.is_empty() { repeated } else { original }
+}
+
+/// Returns whether `path` ends with the dotted `name`, which either leaves out or fills in each `NAME`.
+fn ends_with_name(path: &str, name: &str) -> bool {
+    let mut fixed = path.rsplit('.').filter(|part| *part != ANY_NAME);
+    if name.rsplit('.').all(|word| fixed.next() == Some(word)) {
+        return true;
+    }
+    let mut parts = path.rsplit('.');
+    name.rsplit('.')
+        .all(|word| parts.next().is_some_and(|part| part == word || part == ANY_NAME))
 }
 
 impl Key {
@@ -238,19 +244,20 @@ fn format_fault_step(keyword: &str, keys: &str) -> String {
     if lines[0].len() > EXAMPLE_WIDTH
         && let Ok(toml_edit::Value::InlineTable(table)) = table.parse()
     {
-        let dotted = |(key, value)| format_assignment(&format!("{keyword}.{key}"), value);
-        lines = table.iter().map(dotted).collect();
+        lines = table
+            .iter()
+            .map(|(key, value)| format_assignment(&format!("{keyword}.{key}"), value))
+            .collect();
     }
     format!("[[steps]]\n{}", lines.join("\n"))
 }
 
 /// Formats `key = value`, with one line for each element of a long list.
 fn format_assignment(key: &str, value: &toml_edit::Value) -> String {
-    let format = |value: &toml_edit::Value| value.to_string().trim().to_owned();
-    let line = format!("{key} = {}", format(value));
+    let line = format!("{key} = {}", value.to_string().trim());
     match value.as_array() {
         Some(list) if line.len() > EXAMPLE_WIDTH => {
-            let elements: Vec<String> = list.iter().map(format).collect();
+            let elements: Vec<String> = list.iter().map(|value| value.to_string().trim().to_owned()).collect();
             format!("{key} = [\n    {},\n]", elements.join(",\n    "))
         }
         _ => line,
@@ -267,7 +274,8 @@ fn collect_keys(prefix: &str, table: &Value, definitions: &Value, keys: &mut Vec
     for (name, value) in table["properties"].as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
         let inner = find_table(&path, value, definitions);
-        let (description, details) = (describe(value), inner.as_ref().map(|(_, table)| describe(table)));
+        let description = describe(value);
+        let details = inner.as_ref().map(|(_, table)| describe(table));
         let choices = list_choices(value).into_iter();
         let keywords = choices.filter_map(|choice| Some((choice["const"].as_str()?.to_owned(), describe(choice))));
         keys.push(Key {
@@ -279,7 +287,9 @@ fn collect_keys(prefix: &str, table: &Value, definitions: &Value, keys: &mut Vec
             table: inner.as_ref().map(|(table, _)| table.clone()),
             path,
         });
-        if let Some((Table { path, .. }, table)) = inner.filter(|_| !REPEATING_TABLES.contains(&prefix)) {
+        if let Some((Table { path, .. }, table)) = inner
+            && !REPEATING_TABLES.contains(&prefix)
+        {
             collect_keys(&format!("{path}."), table, definitions, keys);
         }
     }
@@ -318,11 +328,16 @@ fn find_table<'a>(path: &str, value: &'a Value, definitions: &'a Value) -> Optio
 /// Returns the alternatives of a value, with those that have alternatives themselves expanded.
 fn list_choices(value: &Value) -> Vec<&Value> {
     let choices = value["anyOf"].as_array().or(value["oneOf"].as_array());
-    let expand = |choice| match list_choices(choice) {
-        inner if inner.is_empty() => vec![choice],
-        inner => inner,
-    };
-    choices.into_iter().flatten().flat_map(expand).collect()
+    let mut expanded = Vec::new();
+    for choice in choices.into_iter().flatten() {
+        let inner = list_choices(choice);
+        if inner.is_empty() {
+            expanded.push(choice);
+        } else {
+            expanded.extend(inner);
+        }
+    }
+    expanded
 }
 
 fn describe(value: &Value) -> String {

@@ -123,7 +123,10 @@ impl Source {
     pub(crate) fn resolve(&self, path: &str, span: &Span) -> PathBuf {
         let file = Path::new(&self.file_at(span).name);
         // A pipe has no directory of its own.
-        let directory = file.parent().filter(|_| file.is_file()).unwrap_or(Path::new(""));
+        let directory = match file.parent() {
+            Some(directory) if file.is_file() => directory,
+            _ => Path::new(""),
+        };
         directory.join(path).components().collect()
     }
 
@@ -168,11 +171,17 @@ impl Source {
     /// Reads a file of at most `limit` bytes and appends it, unless it is already included.
     pub(crate) fn include(&self, path: &Path, limit: u64) -> io::Result<&Self> {
         let name = path.display().to_string();
-        // Files that extend each other would otherwise get ever longer names, such as `a/../a/../a/b.toml`.
-        let real = std::fs::canonicalize(path).ok();
-        let is_same = |source: &&Self| real.is_some() && std::fs::canonicalize(&source.name).ok() == real;
-        if let Some(known) = self.find(&name).or_else(|| self.files().skip(1).find(is_same)) {
+        if let Some(known) = self.find(&name) {
             return Ok(known);
+        }
+        // Files that extend each other would otherwise get ever longer names, such as `a/../a/../a/b.toml`.
+        if let Ok(real) = std::fs::canonicalize(path) {
+            let mut included = self.files().skip(1);
+            if let Some(known) =
+                included.find(|file| std::fs::canonicalize(&file.name).is_ok_and(|other| other == real))
+            {
+                return Ok(known);
+            }
         }
         let shown = self.shown(path).display().to_string();
         Ok(self.append(Self {
@@ -209,10 +218,14 @@ impl Source {
     /// that inherits is on the line of its `extends`.
     pub(crate) fn line(&self, span: &Span) -> usize {
         let file = self.file_at(span);
-        if let Some(line) = self.extends_line.get().filter(|_| file.name != self.name) {
+        if file.name != self.name
+            && let Some(line) = self.extends_line.get()
+        {
             return *line;
         }
-        let breaks = (file.line_breaks).get_or_init(|| file.text().match_indices('\n').map(|(at, _)| at).collect());
+        let breaks = file
+            .line_breaks
+            .get_or_init(|| file.text().match_indices('\n').map(|(at, _)| at).collect());
         1 + breaks.partition_point(|at| file.start + at < span.start)
     }
 
@@ -240,7 +253,9 @@ impl Source {
     pub(crate) fn diagnose(&self, mut problems: Vec<Problem>) -> Diagnostics {
         for problem in &mut problems {
             let source = self.file_at(&problem.span);
-            (problem.related).retain(|(span, _)| self.file_at(span).start == source.start);
+            problem
+                .related
+                .retain(|(span, _)| self.file_at(span).start == source.start);
             let related = problem.related.iter_mut().map(|(span, _)| span);
             for span in related.chain([&mut problem.span]) {
                 *span = span.start - source.start..span.end - source.start;

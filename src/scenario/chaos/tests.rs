@@ -1,5 +1,5 @@
 use proptest::prelude::*;
-use trialnet_model::{BackendKind, Disruption};
+use trialnet_model::{BackendKind, Disruption, Impairment};
 
 use super::*;
 use crate::{Options, load_all_text};

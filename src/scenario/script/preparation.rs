@@ -71,17 +71,13 @@ pub(super) fn check(
 
 /// Checks that a node that a fault starts is in the running network, with the peers that the fault needs.
 fn check_fault_node(running: &Plan, needed: &Plan, name: &NodeName) -> Result<(), Box<Problem>> {
-    let links_of = |plan: &Plan| {
-        let links = plan.links_of(&plan.node_indices([name])).into_iter();
-        links.flat_map(|(one, other)| [one, other]).collect::<BTreeSet<_>>()
-    };
     if running.node_index(name).is_none() {
         let mut nodes = needed.network.nodes.iter().filter(|node| node.name == *name);
         let validator = nodes.find_map(|node| node.double_signs_as()).map_or("", String::as_str);
         let message = format!("the nodes have already started without `{name}` among their peers");
         return Err(lacks_resource(message, PreparedResource::Twins, validator));
     }
-    if links_of(running) != links_of(needed) {
+    if linked_nodes(running, name) != linked_nodes(needed, name) {
         let message = format!("the nodes have already started with other peers for `{name}`");
         return Err(not_prepared(
             message,
@@ -89,6 +85,12 @@ fn check_fault_node(running: &Plan, needed: &Plan, name: &NodeName) -> Result<()
         ));
     }
     Ok(())
+}
+
+/// Returns the nodes at both ends of the links of the node `name`.
+fn linked_nodes(plan: &Plan, name: &NodeName) -> BTreeSet<NodeName> {
+    let links = plan.links_of(&plan.node_indices([name])).into_iter();
+    links.flat_map(|(one, other)| [one, other]).collect()
 }
 
 /// Checks that the step needs no setting or port that the nodes lack, such as a halt height or a metrics port.

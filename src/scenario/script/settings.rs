@@ -106,9 +106,9 @@ impl Settings {
         self.0.unshare(plan, "invariants");
         self.0.set_default(&own_path(plan, &["invariants", "continue"]), true);
         self.0.unshare(plan, "prepare");
-        let path = |key| own_path(plan, &["prepare", key]);
-        self.0.set_default(&path("metrics"), true);
-        self.0.set_default(&path("senders"), SESSION_SENDERS);
+        self.0.set_default(&own_path(plan, &["prepare", "metrics"]), true);
+        self.0
+            .set_default(&own_path(plan, &["prepare", "senders"]), SESSION_SENDERS);
         for nodes in extra {
             self.add_prepared(plan, nodes.resource, nodes.selectors.clone());
         }
