@@ -49,9 +49,10 @@ pub(super) fn validate_goal(
         && time.value < shortest
     {
         let message = format!("{time} is too short to measure a load");
-        let label = match shortest > block_time * MIN_BLOCKS {
-            true => "less than twice the bound".to_owned(),
-            false => format!("less than {MIN_BLOCKS} block times"),
+        let label = if shortest > block_time * MIN_BLOCKS {
+            "less than twice the bound".to_owned()
+        } else {
+            format!("less than {MIN_BLOCKS} block times")
         };
         return step.out.reject(
             code::BOUNDS,
@@ -149,7 +150,9 @@ pub(crate) fn parse_percentage(bound: &Value) -> Option<f64> {
 pub(crate) fn find_load(step: &mut ExpectStep<'_, '_>, period: Option<Ms>) -> Option<MeasuredLoad> {
     let ctx = step.ctx;
     require_block_txs(ctx, &step.span, step.out)?;
-    if let Some(rate) = ctx.steps.settings.steady_rate.filter(|_| step.of.is_none()) {
+    if step.of.is_none()
+        && let Some(rate) = ctx.steps.settings.steady_rate
+    {
         if period.is_some() {
             let id = Load::WHOLE_RUN_ID.to_owned();
             return Some(MeasuredLoad { id, rate });

@@ -259,9 +259,10 @@ impl ExpectStep<'_, '_> {
     fn find_wrong_window(&self, tested: &SeriesCondition, window: Window) -> Option<(String, String)> {
         let statistic = tested.statistic;
         let is_per_block = tested.builtin() == Some(BuiltinSeries::BlockTime);
-        let least = match is_per_block {
-            true => self.ctx.plan.network.block_time * MIN_BLOCKS,
-            false => MEASUREMENT_INTERVAL * MIN_VALUES,
+        let least = if is_per_block {
+            self.ctx.plan.network.block_time * MIN_BLOCKS
+        } else {
+            MEASUREMENT_INTERVAL * MIN_VALUES
         };
         let needs_period =
             is_per_block || matches!(statistic, Statistic::Mean | Statistic::Percentile(_) | Statistic::Slope);

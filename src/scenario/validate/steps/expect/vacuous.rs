@@ -131,11 +131,11 @@ fn demands_only_zero(tested: &SeriesCondition) -> bool {
 /// Returns whether a node may misbehave and report false values.
 pub(crate) fn may_misbehave(net: &CheckedNetwork) -> bool {
     let network = &net.plan.network;
-    let misbehaves = |config: &BTreeMap<String, serde_json::Value>| config.contains_key("misbehave");
-    misbehaves(&network.config)
-        || network.nodes.iter().any(|node| misbehaves(&node.config))
-        || (net.plan.upgrades()).any(|(_, upgrade)| misbehaves(&upgrade.settings.config))
-        || (net.plan.faults()).any(|(_, fault)| fault.impact().misbehaves())
+    let of_nodes = network.nodes.iter().map(|node| &node.config);
+    let of_upgrades = net.plan.upgrades().map(|(_, upgrade)| &upgrade.settings.config);
+    let mut configs = of_nodes.chain(of_upgrades).chain([&network.config]);
+    configs.any(|config| config.contains_key("misbehave"))
+        || net.plan.faults().any(|(_, fault)| fault.impact().misbehaves())
 }
 
 fn impossible_version(
@@ -151,24 +151,26 @@ fn impossible_version(
     }
     let version = net.plan.versions.get(is);
     let reported = version.and_then(|version| version.reported_version.as_ref());
-    let fits = |names: &BTreeSet<String>| names.contains(is) || reported.is_some_and(|name| names.contains(name));
-    let other_versions = |node: usize| possible_versions(net, timeline, node).filter(|names| !fits(names));
-    let show = |names: BTreeSet<String>| list(&names.into_iter().collect::<Vec<_>>(), 6);
-    if let Some(all) = net
-        .all_nodes()
-        .into_iter()
-        .map(other_versions)
-        .collect::<Option<Vec<_>>>()
-    {
-        let help = format!("possible versions: {}", show(all.into_iter().flatten().collect()));
+    // The versions that a node can report, if they are known and the expected one is not among them.
+    let other_versions = |node: usize| {
+        let names = possible_versions(net, timeline, node)?;
+        let fits = names.contains(is) || reported.is_some_and(|name| names.contains(name));
+        (!fits).then_some(names)
+    };
+    let of_all: Option<Vec<_>> = net.all_nodes().into_iter().map(other_versions).collect();
+    if let Some(of_all) = of_all {
+        let names: BTreeSet<String> = of_all.into_iter().flatten().collect();
+        let help = format!("possible versions: {}", list(&Vec::from_iter(names), 6));
         return Some((format!("no node can report version \"{is}\" at this step"), help));
     }
     // Every queried node must be able to report the version.
-    queried?.iter().find_map(|name| {
-        let names = other_versions(net.plan.node_index(name)?)?;
-        let help = format!("possible versions for this node: {}", show(names));
-        Some((format!("`{name}` cannot report version \"{is}\" at this step"), help))
-    })
+    for name in queried? {
+        if let Some(names) = net.plan.node_index(name).and_then(other_versions) {
+            let help = format!("possible versions for this node: {}", list(&Vec::from_iter(names), 6));
+            return Some((format!("`{name}` cannot report version \"{is}\" at this step"), help));
+        }
+    }
+    None
 }
 
 /// Returns the versions that a node may report at this step, or `None` if they are unknown.
@@ -224,7 +226,9 @@ fn impossible_validator_set(
 /// Returns the voting powers that a node may have at this step: its genesis power and any that steps have set.
 fn possible_powers(net: &CheckedNetwork, timeline: &Timeline, node: usize) -> BTreeSet<u64> {
     let first = &net.plan.network.nodes[node];
-    let given = (net.plan.power_changes())
+    let given = net
+        .plan
+        .power_changes()
         .filter(|(_, validator, _)| **validator == first.name)
         .map(|(.., power)| power);
     given.chain([first.power, timeline.powers[node]]).collect()
