@@ -207,8 +207,10 @@ pub fn from_agent(binary: &Path) -> Result<BuiltImage, InfraError> {
         // kernel builds that command line from two nested scripts (execve(2)), each of which adds its interpreter, one
         // argument and its own path. So the inner script's path doubles as DIRS, a list separated by colons, and
         // `trialnet_agent::command::args` removes the outer one's. The launcher stands in for `ld.so`.
-        let (ld, lib) = (format!("{AGENT_DIR}/ld.so"), format!("{AGENT_DIR}/lib"));
-        let (inner, program) = (format!("{lib}:/start"), format!("{AGENT_DIR}/trialnet"));
+        let ld = format!("{AGENT_DIR}/ld.so");
+        let lib = format!("{AGENT_DIR}/lib");
+        let inner = format!("{lib}:/start");
+        let program = format!("{AGENT_DIR}/trialnet");
         add_executable(files, AGENT_PATH, Content::Text(format!("#!{inner} {program}\n")));
         let launcher = format!("{AGENT_DIR}/launcher");
         add_executable(files, inner, Content::Text(format!("#!{launcher} --library-path\n")));
@@ -250,21 +252,7 @@ fn build(
     program: &str,
     add_files: impl FnOnce(&Elf, &mut Files) -> Result<Vec<String>, BoxError>,
 ) -> Result<BuiltImage, InfraError> {
-    let assemble = || -> Result<_, BoxError> {
-        let (elf, mut files) = (elf::open(binary)?, base_files());
-        if elf.is_library {
-            return Err("it is a library".into());
-        }
-        let env = add_files(&elf, &mut files)?;
-        Ok(BuiltImage {
-            tag: String::new(),
-            program: program.to_owned(),
-            arch: elf.arch,
-            env,
-            layers: vec![Layer::new(files)?],
-        })
-    };
-    let image = assemble().map_err(|cause| {
+    let image = assemble(binary, program, add_files).map_err(|cause| {
         let message = format!("cannot build an image from {}", binary.display());
         let error = InfraError::new(InfraCode::ImageBinary, message).caused_by(cause);
         error.with_help("use a statically linked Linux binary, or set `image` to an image in a registry")
@@ -272,40 +260,65 @@ fn build(
     Ok(image.with_derived_tag())
 }
 
+/// Like [`build`], but leaves the image without a tag, and an error without its context.
+fn assemble(
+    binary: &Path,
+    program: &str,
+    add_files: impl FnOnce(&Elf, &mut Files) -> Result<Vec<String>, BoxError>,
+) -> Result<BuiltImage, BoxError> {
+    let elf = elf::open(binary)?;
+    if elf.is_library {
+        return Err("it is a library".into());
+    }
+    let mut files = base_files();
+    let env = add_files(&elf, &mut files)?;
+    Ok(BuiltImage {
+        tag: String::new(),
+        program: program.to_owned(),
+        arch: elf.arch,
+        env,
+        layers: vec![Layer::new(files)?],
+    })
+}
+
 /// Returns the files that every image has: user and group entries, the name resolution config, and `/tmp`.
 fn base_files() -> Files {
-    let text = |path: &str, text: String| (path.into(), (0o644, Content::Text(text)));
     let users = format!("root:x:0:0:root:/:/sbin/nologin\ntrialnet:x:{USER}:{USER}:trialnet:/tmp:/sbin/nologin\n");
-    Files::from([
-        ("/tmp".into(), (0o1777, Content::Directory)),
-        text("/etc/passwd", users),
-        text("/etc/group", format!("root:x:0:\ntrialnet:x:{USER}:\n")),
-        text("/etc/nsswitch.conf", "hosts: files dns\n".to_owned()),
-    ])
+    let mut files = Files::from([("/tmp".into(), (0o1777, Content::Directory))]);
+    for (path, text) in [
+        ("/etc/passwd", users),
+        ("/etc/group", format!("root:x:0:\ntrialnet:x:{USER}:\n")),
+        ("/etc/nsswitch.conf", "hosts: files dns\n".to_owned()),
+    ] {
+        files.insert(path.into(), (0o644, Content::Text(text)));
+    }
+    files
 }
 
 /// Resolves a binary's path. A name without a slash is looked up on PATH.
 fn locate(program: &Path) -> Result<PathBuf, InfraError> {
     let name = program.to_string_lossy();
-    let found = match name.contains('/') {
-        true if program.is_file() => Ok(program.to_owned()),
-        true => Err(format!("the binary {name} does not exist")),
-        false => find_program(&name, None),
+    let found = if !name.contains('/') {
+        find_program(&name, None)
+    } else if program.is_file() {
+        Ok(program.to_owned())
+    } else {
+        Err(format!("the binary {name} does not exist"))
     };
     found.map_err(|problem| InfraError::new(InfraCode::BinaryNotFound, problem))
 }
 
 /// Converts a name to a valid image name: lower-case letters and digits, with single separators between them.
 fn image_name(name: &str) -> String {
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let mut out = String::new();
-    for c in name.chars().map(|c| c.to_ascii_lowercase()) {
-        let c = if plain(c) || matches!(c, '.' | '_') { c } else { '-' };
-        if plain(c) || out.chars().last().is_some_and(plain) {
+    for c in name.to_ascii_lowercase().chars() {
+        if c.is_ascii_alphanumeric() {
             out.push(c);
+        } else if out.ends_with(|last: char| last.is_ascii_alphanumeric()) {
+            out.push(if matches!(c, '.' | '_') { c } else { '-' });
         }
     }
-    let out = out.trim_end_matches(|c| !plain(c));
+    let out = out.trim_end_matches(['.', '_', '-']);
     if out.is_empty() {
         "program".to_owned()
     } else {

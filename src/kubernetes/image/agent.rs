@@ -38,14 +38,19 @@ impl Platform {
             // Trialnet builds no images for it.
             return Self::assume(provider);
         }
-        let (api, all) = (kube::Api::<Node>::all(client.clone()), ListParams::default());
-        let nodes = Box::pin(with_retries(API_SERVER_TIMEOUT, || api.list(&all))).await;
-        let nodes = nodes.inspect_err(|error| tracing::debug!("cannot list the cluster nodes: {error}"));
-        let architecture = |node: Node| Some(node.status?.node_info?.architecture);
-        Self::new(
-            provider,
-            &nodes.into_iter().flatten().filter_map(architecture).collect(),
-        )
+        let api = kube::Api::<Node>::all(client.clone());
+        let all = ListParams::default();
+        let nodes = match Box::pin(with_retries(API_SERVER_TIMEOUT, || api.list(&all))).await {
+            Ok(nodes) => nodes,
+            Err(error) => {
+                tracing::debug!("cannot list the cluster nodes: {error}");
+                return Self::assume(provider);
+            }
+        };
+        let architectures = nodes
+            .into_iter()
+            .filter_map(|node| Some(node.status?.node_info?.architecture));
+        Self::new(provider, &architectures.collect())
     }
 
     /// Picks one of the cluster's `architectures`, preferably the host's, for which the chain's binaries are built.
@@ -128,28 +133,30 @@ pub fn find_agent(exe: &Path, arch: &str) -> Result<PathBuf, InfraError> {
     );
     let dir = exe.parent().unwrap_or(exe);
     let mut candidates = vec![dir.join(&name)];
-    candidates.extend(dir.ends_with("deps").then(|| dir.with_file_name(&name)));
-    let failed = |message: String| {
-        InfraError::new(InfraCode::AgentBinary, message).with_help(format!(
-            "copy {name} to {} from a release archive, build it with `cargo xtask agent`, or set `agent_image` in \
-             [backend.kubernetes]",
-            dir.display()
-        ))
+    if dir.ends_with("deps") {
+        candidates.push(dir.with_file_name(&name));
+    }
+    let message = if let Some(found) = candidates.into_iter().find(|path| path.exists()) {
+        let problem = match elf::open(&found) {
+            Ok(elf) if elf.arch == arch => return Ok(found),
+            Ok(elf) => format!("it is built for {}", elf.arch),
+            Err(error) => error.to_string(),
+        };
+        format!(
+            "{} is not a trialnet-agent binary for {arch}: {problem}",
+            found.display()
+        )
+    } else if let Some(exe) = use_as_agent(exe, arch) {
+        return Ok(exe);
+    } else {
+        format!("there is no trialnet-agent for {arch}, and this executable is not a Linux {arch} binary")
     };
-    let Some(found) = candidates.into_iter().find(|path| path.exists()) else {
-        let message =
-            format!("there is no trialnet-agent for {arch}, and this executable is not a Linux {arch} binary");
-        return use_as_agent(exe, arch).ok_or_else(|| failed(message));
-    };
-    let problem = match elf::open(&found) {
-        Ok(elf) if elf.arch == arch => return Ok(found),
-        Ok(elf) => format!("it is built for {}", elf.arch),
-        Err(error) => error.to_string(),
-    };
-    Err(failed(format!(
-        "{} is not a trialnet-agent binary for {arch}: {problem}",
-        found.display()
-    )))
+    let help = format!(
+        "copy {name} to {} from a release archive, build it with `cargo xtask agent`, or set `agent_image` in \
+         [backend.kubernetes]",
+        dir.display()
+    );
+    Err(InfraError::new(InfraCode::AgentBinary, message).with_help(help))
 }
 
 /// Returns a path from which `exe` can be copied into an image; `None` unless it is a Linux binary for `arch`.

@@ -138,8 +138,8 @@ fn write_layer(out: &mut impl Write, files: &Files) -> io::Result<()> {
             Content::Bytes(bytes) => (EntryType::Regular, bytes.len() as u64, Box::new(bytes.as_slice())),
             Content::Part(part) => (EntryType::Regular, part.length, Box::new(part.read())),
         };
-        let (path, mut reader) = (path.trim_prefix("/"), reader.take(length));
-        tar.append_data(&mut header(kind, *mode, length), path, &mut reader)?;
+        let mut reader = reader.take(length);
+        tar.append_data(&mut header(kind, *mode, length), path.trim_prefix("/"), &mut reader)?;
         // A short file would shift everything that follows.
         if reader.limit() > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());

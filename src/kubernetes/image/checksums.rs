@@ -29,10 +29,11 @@ pub(super) fn remember(part: &FilePrefix) -> io::Result<()> {
 /// Replaces each of the `checksums` that is that of a copy in a built image with that of its original. Blocks.
 pub(crate) fn of_originals(mut checksums: BTreeSet<String>) -> BTreeSet<String> {
     for binary in lock(&BINARIES).values_mut() {
-        if binary.checksums.is_none() {
-            binary.checksums = checksum(binary.part.read())
-                .ok()
-                .zip(checksum(binary.part.read_whole_file()).ok());
+        if binary.checksums.is_none()
+            && let Ok(copy) = checksum(binary.part.read())
+            && let Ok(original) = checksum(binary.part.read_whole_file())
+        {
+            binary.checksums = Some((copy, original));
         }
         if let Some((copy, original)) = &binary.checksums
             && checksums.remove(copy)

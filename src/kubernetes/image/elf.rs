@@ -130,7 +130,8 @@ pub(super) fn open(path: &Path) -> Result<Elf, ElfError> {
     if !matches!(header.e_type(LittleEndian), ET_EXEC | ET_DYN) {
         return Err(ElfError::Format("it is an unlinked object file".to_owned()));
     }
-    let (mut interpreter, mut links_libraries) = (None, false);
+    let mut interpreter = None;
+    let mut links_libraries = false;
     for segment in header.program_headers(LittleEndian, data)? {
         interpreter = interpreter.or(segment.interpreter(LittleEndian, data)?);
         let mut entries = segment.dynamic(LittleEndian, data)?.into_iter().flatten();
@@ -164,16 +165,16 @@ fn loadable_length(data: &ReadCache<File>, header: &FileHeader64<LittleEndian>, 
     }
     let segments = header.program_headers(LittleEndian, data).ok()?;
     let table = header.e_phoff(LittleEndian) + u64::from(count) * u64::from(header.e_phentsize(LittleEndian));
-    let end = segments.iter().map(|segment| {
+    let mut end = table.max(HEADER as u64);
+    for segment in segments {
         let (offset, length) = segment.file_range(LittleEndian);
-        offset.saturating_add(length)
-    });
-    let end = end.chain([table, HEADER as u64]).max()?;
+        end = end.max(offset.saturating_add(length));
+    }
     let headers = header.e_shoff(LittleEndian) + sections.len() as u64 * u64::from(header.e_shentsize(LittleEndian));
-    let known = sections.iter().filter_map(|section| section.file_range(LittleEndian));
-    let known = known
-        .map(|(offset, length)| offset.saturating_add(length))
-        .chain([headers, end])
-        .max()?;
+    // The end of everything that the headers describe.
+    let mut known = headers.max(end);
+    for (offset, length) in sections.iter().filter_map(|section| section.file_range(LittleEndian)) {
+        known = known.max(offset.saturating_add(length));
+    }
     (end <= size && known >= size).then_some(end)
 }

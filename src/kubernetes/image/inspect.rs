@@ -52,8 +52,11 @@ pub async fn add_entry_point(cluster: &Cluster, host: &str, image: &str, error: 
         return error;
     };
     let message = format!("the entry point of {image} is `{}`, and {error}", command.join(" "));
-    let extended = InfraError::new(error.code(), message);
-    error.node().into_iter().fold(extended, InfraError::on_node)
+    let mut extended = InfraError::new(error.code(), message);
+    if let Some(node) = error.node() {
+        extended = extended.on_node(node);
+    }
+    extended
 }
 
 /// Reads the OCI configuration of an image on the cluster node `host`.
@@ -78,7 +81,11 @@ async fn read_from_containerd(engine: &str, host: &str, image: &str) -> Option<V
     let digest = listed.lines().find_map(|line| {
         let mut columns = line.split_whitespace();
         let name = columns.next()?;
-        columns.nth(1).filter(|_| names.iter().any(|known| known == name))
+        if names.iter().any(|known| known == name) {
+            columns.nth(1)
+        } else {
+            None
+        }
     })?;
     let mut pending = vec![digest.to_owned()];
     while let Some(digest) = pending.pop() {

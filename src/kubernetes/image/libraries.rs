@@ -50,13 +50,19 @@ pub(super) fn find(
     let origin = binary.parent().unwrap_or(&binary);
     // A volume of the pod can hide a host path such as /tmp, but the loader always searches libc's directory.
     let default_dir = libc.as_deref().and_then(Path::parent).unwrap_or(Path::new("/usr/lib"));
-    let is_private = |path: &Path| library_path.split(':').any(|dir| path.parent() == Some(Path::new(dir)));
-    let in_image = |path: &Path| match path.strip_prefix(origin) {
-        _ if is_private(path) => normalize(&default_dir.join(path.file_name().unwrap_or_default())),
-        Ok(relative) => normalize(&Path::new(image_dir).join(relative)),
-        Err(_) => normalize(path),
-    };
-    paths.iter().map(|path| Ok((in_image(path), open(path)?))).collect()
+    let mut libraries = BTreeMap::new();
+    for path in &paths {
+        let is_private = library_path.split(':').any(|dir| path.parent() == Some(Path::new(dir)));
+        let in_image = if is_private {
+            default_dir.join(path.file_name().unwrap_or_default())
+        } else if let Ok(relative) = path.strip_prefix(origin) {
+            Path::new(image_dir).join(relative)
+        } else {
+            path.clone()
+        };
+        libraries.insert(normalize(&in_image), open(path)?);
+    }
+    Ok(libraries)
 }
 
 /// Returns the paths of the shared libraries that `file` needs, by running the dynamic `loader` with `--list`.

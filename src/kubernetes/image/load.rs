@@ -26,8 +26,10 @@ const IMPORT_ATTEMPTS: usize = 3;
 /// # Errors
 /// `infra/image-load`, with the output of the failed command; also if the cluster can only pull images from a registry.
 pub async fn load(cluster: &Cluster, images: &[BuiltImage]) -> Result<(), InfraError> {
+    if images.is_empty() {
+        return Ok(());
+    }
     let loaded = match cluster.provider {
-        _ if images.is_empty() => Ok(()),
         Provider::Existing => Err("only a local cluster can load images; set `image` to one in a registry".into()),
         Provider::Minikube => load_into_minikube(&cluster.name, images).await,
         provider => Box::pin(load_into_stores(Programs::installed(), provider, &cluster.name, images)).await,
@@ -46,13 +48,8 @@ pub async fn copy_from_host(cluster: &Cluster, name: &str) -> Result<(), InfraEr
     if name.contains('@') {
         return Ok(());
     }
-    let copied = Box::pin(copy_into_stores(
-        Programs::installed(),
-        cluster.provider,
-        &cluster.name,
-        name,
-    ))
-    .await;
+    let programs = Programs::installed();
+    let copied = Box::pin(copy_into_stores(programs, cluster.provider, &cluster.name, name)).await;
     copied.context(InfraCode::ImageLoad, format!("cannot load {name} into the {cluster}"))
 }
 
@@ -71,7 +68,8 @@ async fn copy_into_stores(
     let Some(inspected) = inspect_on_host(engine, name).await else {
         return Ok(());
     };
-    let (id, reference) = (inspected["Id"].as_str().unwrap_or_default(), full_reference(name));
+    let id = inspected["Id"].as_str().unwrap_or_default();
+    let reference = full_reference(name);
     let _lock = lock(cluster).await?;
     // containerd does not list the engine's image IDs, so a file on each cluster node records the one that was copied.
     let marker = format!("/run/trialnet-image-{}", name.replace('/', "%"));
@@ -113,10 +111,10 @@ async fn copy_into_minikube(engine: &str, profile: &str, name: &str) -> Result<(
     let in_cluster = minikube_crictl(profile, profile, &["inspecti", "--output=json", name]).await;
     let in_cluster: Value = serde_json::from_str(&in_cluster.ok().flatten().unwrap_or_default()).unwrap_or_default();
     let spec = &in_cluster["info"]["imageSpec"];
-    let has_same = |key| spec["config"][key] == on_host["Config"][key];
-    if spec["rootfs"]["diff_ids"] == on_host["RootFS"]["Layers"]
-        && ["Env", "Entrypoint", "Cmd"].into_iter().all(has_same)
-    {
+    let has_same_config = ["Env", "Entrypoint", "Cmd"]
+        .into_iter()
+        .all(|key| spec["config"][key] == on_host["Config"][key]);
+    if has_same_config && spec["rootfs"]["diff_ids"] == on_host["RootFS"]["Layers"] {
         return Ok(());
     }
     // Given a name, minikube may load an older image from its cache.
@@ -177,8 +175,10 @@ fn list_tags<'a>(images: impl IntoIterator<Item = &'a BuiltImage>) -> String {
 /// Returns the `images` that are absent from at least one of `lists`, the image listings of the cluster nodes.
 fn missing_from<'a>(lists: &[String], images: &'a [BuiltImage]) -> Vec<&'a BuiltImage> {
     // A tag ends with a digest of fixed length, so none is part of another.
-    let is_missing = |image: &&BuiltImage| lists.iter().any(|list| !list.contains(&image.tag));
-    images.iter().filter(is_missing).collect()
+    images
+        .iter()
+        .filter(|image| lists.iter().any(|list| !list.contains(&image.tag)))
+        .collect()
 }
 
 async fn load_into_stores(
@@ -229,8 +229,9 @@ pub(super) async fn minikube_crictl(profile: &str, node: &str, args: &[&str]) ->
 async fn list_minikube_images(profile: &str) -> Result<Vec<String>, CommandError> {
     let nodes = query("minikube", &["node", "list", "-p", profile]).await?;
     let nodes = nodes.lines().filter_map(|line| line.split_whitespace().next());
-    let list = |node| minikube_crictl(profile, node, &["images", "--output=json"]);
-    let lists: Vec<_> = nodes.map(list).collect();
+    let lists: Vec<_> = nodes
+        .map(|node| minikube_crictl(profile, node, &["images", "--output=json"]))
+        .collect();
     if lists.len() > 1 {
         // `minikube image ls` prints the union of all nodes.
         Ok(try_join_all(lists).await?.into_iter().flatten().collect())
@@ -249,7 +250,8 @@ async fn load_into_minikube(profile: &str, images: &[BuiltImage]) -> Result<(), 
     for image in missing_from(&lists, images) {
         let dir = tempfile::Builder::new().prefix("trialnet-image-").tempdir()?;
         let path = dir.path().join("image.tar");
-        let (image, file) = (image.clone(), fs_err::File::create(&path)?);
+        let file = fs_err::File::create(&path)?;
+        let image = image.clone();
         tasks::spawn_blocking(move || image.write(file)).await??;
         let args = ["image", "load", &path.to_string_lossy(), "-p", profile];
         Invocation::new("minikube", &args, LOAD_TIMEOUT).output().await?;
@@ -270,15 +272,11 @@ async fn lock(cluster: &str) -> Result<File, BoxError> {
     let file = File::from(options.create(true).append(true).open(&path)?);
     let locking = tasks::spawn_blocking(move || file.lock().map(|()| file));
     let limit = Limit::of_command(LOAD_TIMEOUT);
-    let timed_out = |_| {
-        format!(
-            "another trialnet process has held the lock {} for {limit}",
-            path.display()
-        )
+    let Ok(locked) = tokio::time::timeout(limit.duration(), locking).await else {
+        let path = path.display();
+        return Err(format!("another trialnet process has held the lock {path} for {limit}").into());
     };
-    Ok(tokio::time::timeout(limit.duration(), locking)
-        .await
-        .map_err(timed_out)???)
+    Ok(locked??)
 }
 
 #[cfg(test)]

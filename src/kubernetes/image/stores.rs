@@ -45,8 +45,8 @@ impl Store<'_> {
         }
     }
 
-    /// Returns the flag that makes `ctr` unpack an image for the kubelet's snapshotter, which `ctr` does not know. `None`
-    /// if the store needs none, or does not tell it.
+    /// Returns the flag that makes `ctr` unpack an image for the kubelet's snapshotter, which `ctr` does not know.
+    /// `None` if the store needs none, or does not tell it.
     pub(super) async fn snapshotter_flag(&self) -> Option<String> {
         let Self::Container { engine, node } = self else {
             return None;
@@ -103,13 +103,12 @@ async fn find_containers<'a>(engine: &'a str, provider: Provider, cluster: &str)
         .map(|name| container_engine::inspect(engine, name))
         .collect();
     let containers = try_join_all(inspections).await?;
-    let nodes = (names.iter().zip(containers)).filter(|(_, container)| marking.runs_pods(container));
-    let stores: Vec<_> = nodes
-        .map(|(node, _)| Store::Container {
-            engine,
-            node: node.clone(),
-        })
-        .collect();
+    let mut stores = Vec::new();
+    for (node, container) in names.into_iter().zip(containers) {
+        if marking.runs_pods(&container) {
+            stores.push(Store::Container { engine, node });
+        }
+    }
     if stores.is_empty() {
         let help = format!("check the cluster's name, and that it is not on another {engine} host");
         return Err(format!("`{engine} ps --filter {filter}` shows no cluster node; {help}").into());
