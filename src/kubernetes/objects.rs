@@ -30,7 +30,7 @@ use itertools::Itertools as _;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, Secret, Service};
 use serde_json::{Value, json};
-use trialnet_model::definition::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Port, Program};
+use trialnet_model::definition::spec::{Addresses, Component, NodeAddresses, NodeRequest, NodeSpec, Program};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkShape};
 use trialnet_model::kubernetes::quantity::Quantity;
@@ -176,17 +176,15 @@ impl Options {
     pub(crate) fn add_ownership(&self, object: &mut Manifest) {
         let metadata = json!({ "labels": { RUN: self.run }, "ownerReferences": [self.lease_reference()] });
         patch::merge(&mut object.value["metadata"], &metadata);
-        if let Some(pod) = object
-            .value
-            .pointer_mut("/spec/template")
-            .filter(|pod| pod["spec"]["containers"].is_array())
+        if let Some(pod) = object.value.pointer_mut("/spec/template")
+            && pod["spec"]["containers"].is_array()
         {
             patch::merge(&mut pod["metadata"], &json!({ "labels": metadata["labels"] }));
         }
         if let Some(Value::Array(claims)) = object.value.pointer_mut("/spec/volumeClaimTemplates") {
-            claims
-                .iter_mut()
-                .for_each(|claim| patch::merge(claim, &json!({ "metadata": metadata })));
+            for claim in claims {
+                patch::merge(claim, &json!({ "metadata": metadata }));
+            }
         }
     }
 
@@ -253,40 +251,42 @@ pub(crate) fn tunnel_port(component_index: usize) -> u16 {
 /// # Errors
 /// If a node's port conflicts with one of its link proxies, or is too high for the link port offset.
 pub fn addresses(node_requests: &[NodeRequest], links: &[LinkId], scope: &RunScope) -> Result<Addresses, InfraError> {
-    let nodes = node_requests.iter().enumerate().map(|(index, node)| {
-        let advertised = |port: &Port| Some((port.name.to_string(), proxy_address(index, port.number)?));
-        let of = NodeAddresses {
-            ip: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-            host: scope.name(&node.node),
-            ports: (node.ports.iter())
-                .map(|port| (port.name.to_string(), port.number))
-                .collect(),
-            advertised: node
-                .ports
-                .iter()
-                .filter(|port| port.is_peer)
-                .filter_map(advertised)
-                .collect(),
-            volumes: (node.volumes.iter())
-                .map(|volume| (volume.clone(), pod::volume_path(volume)))
-                .collect(),
-        };
-        (node.node.clone(), of)
-    });
-    let nodes: BTreeMap<NodeName, NodeAddresses> = nodes.collect();
-    let index: BTreeMap<&str, usize> = (node_requests.iter().enumerate())
-        .map(|(index, node)| (node.node.as_str(), index))
-        .collect();
-    let reserved = links.iter().map(|link| {
-        let address = link_address(link, &index, &nodes)?;
-        Ok((link.clone(), address))
-    });
-    let links = reserved.collect::<Result<_, InfraError>>()?;
-    Ok(Addresses {
-        nodes,
-        links,
-        ..Addresses::default()
-    })
+    let mut addresses = Addresses::default();
+    let mut indices = BTreeMap::new();
+    for (index, request) in node_requests.iter().enumerate() {
+        let node = node_addresses(request, index, scope);
+        addresses.nodes.insert(request.node.clone(), node);
+        indices.insert(request.node.as_str(), index);
+    }
+    for link in links {
+        let address = link_address(link, &indices, &addresses.nodes)?;
+        addresses.links.insert(link.clone(), address);
+    }
+    Ok(addresses)
+}
+
+/// Returns the addresses of the node with this index.
+fn node_addresses(request: &NodeRequest, index: usize, scope: &RunScope) -> NodeAddresses {
+    let mut ports = BTreeMap::new();
+    let mut advertised = BTreeMap::new();
+    for port in &request.ports {
+        ports.insert(port.name.to_string(), port.number);
+        if port.is_peer
+            && let Some(address) = proxy_address(index, port.number)
+        {
+            advertised.insert(port.name.to_string(), address);
+        }
+    }
+    let volumes = request.volumes.iter();
+    NodeAddresses {
+        ip: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        host: scope.name(&request.node),
+        ports,
+        advertised,
+        volumes: volumes
+            .map(|volume| (volume.clone(), pod::volume_path(volume)))
+            .collect(),
+    }
 }
 
 /// Returns the loopback address at which the proxy for `link` listens, in the pod of the node that opens the
@@ -297,26 +297,25 @@ fn link_address(
     nodes: &BTreeMap<NodeName, NodeAddresses>,
 ) -> Result<SocketAddr, InfraError> {
     let LinkId { from, to, port } = link;
-    let reject = |message: String| Err(render_error(from, message));
     let known = index
         .get(to.as_str())
         .zip(nodes.get(to).and_then(|to| to.ports.get(port)));
     let (Some((&at, &number)), Some(dialer)) = (known, nodes.get(from)) else {
-        return reject(format!(
-            "the link {from} -> {to} ({port}) names an unknown node or port"
-        ));
+        let message = format!("the link {from} -> {to} ({port}) names an unknown node or port");
+        return Err(render_error(from, message));
     };
     let Some(address) = proxy_address(at, number) else {
-        return reject(format!(
+        let message = format!(
             "port `{port}` of {to} is {number}, but must be at most 55535, because trialnet proxies it on that \
              port plus 10000"
-        ));
+        );
+        return Err(render_error(from, message));
     };
     let listen = address.port();
     if let Some((name, _)) = dialer.ports.iter().find(|(_, number)| **number == listen) {
-        return reject(format!(
-            "port `{name}` is {listen}, but trialnet needs that port to proxy connections to {to}:{number}"
-        ));
+        let message =
+            format!("port `{name}` is {listen}, but trialnet needs that port to proxy connections to {to}:{number}");
+        return Err(render_error(from, message));
     }
     Ok(address)
 }
@@ -324,7 +323,8 @@ fn link_address(
 /// Returns the address of the proxy that leads to the port `number` of the node with this index; `None` if the port is
 /// too high. The address is the same in every pod, so the node can advertise it.
 fn proxy_address(index: usize, number: u16) -> Option<SocketAddr> {
-    let (third, fourth) = (u8::try_from(index / 250).ok()?, u8::try_from(1 + index % 250).ok()?);
+    let third = u8::try_from(index / 250).ok()?;
+    let fourth = u8::try_from(1 + index % 250).ok()?;
     let port = number.checked_add(LINK_PORT_OFFSET)?;
     Some(SocketAddr::from(([127, 77, third, fourth], port)))
 }
@@ -334,9 +334,10 @@ fn proxy_address(index: usize, number: u16) -> Option<SocketAddr> {
 #[must_use]
 pub fn namespace(options: &Options) -> Manifest {
     let user = options.owner.as_deref().and_then(|owner| owner.split('@').next());
-    let standard = match options.settings.deployed.is_empty() {
-        true => "restricted",
-        false => "baseline",
+    let standard = if options.settings.deployed.is_empty() {
+        "restricted"
+    } else {
+        "baseline"
     };
     let own_labels = json!({ "pod-security.kubernetes.io/enforce": standard, OWNER: user.map(label_value) });
     options.build::<Namespace>(json!({ "metadata": {
@@ -355,14 +356,15 @@ fn pull_secret_name(secret: &PullSecret) -> String {
 /// Builds a copy of each image pull Secret (`pull_secrets` in the scenario).
 fn pull_secrets(options: &Options) -> Vec<Manifest> {
     let placeholder = ByteString(PULL_SECRET_PLACEHOLDER.to_vec());
-    let copy = |secret| {
-        options.build::<Secret>(json!({
+    let mut copies = Vec::new();
+    for secret in &options.settings.pull_secrets {
+        copies.push(options.build::<Secret>(json!({
             "metadata": meta(&pull_secret_name(secret), options),
             "type": PULL_SECRET_TYPE,
             "data": { PULL_SECRET_KEY: options.credentials.get(secret).unwrap_or(&placeholder) },
-        }))
-    };
-    options.settings.pull_secrets.iter().map(copy).collect()
+        })));
+    }
+    copies
 }
 
 /// Builds the namespace's ResourceQuota for the nodes, the relays, and a job or the observer. CPU and memory
@@ -403,26 +405,27 @@ pub fn nodes(
     links: &[LinkId],
     options: &Options,
 ) -> Result<Vec<Manifest>, InfraError> {
-    let (mut objects, mut shared_files) = (Vec::new(), BTreeSet::new());
+    let mut objects = Vec::new();
+    let mut shared_files = BTreeSet::new();
     let mut file_names = files::FileNames::default();
     let mut outbound = links.iter().cloned().into_group_map_by(|link| link.from.clone());
     for spec in specs.iter().filter(|spec| !options.settings.is_deployed(&spec.name)) {
-        validate_spec(spec, addresses, &options.scope)?;
+        if let Some(problem) = find_spec_problem(spec, addresses, &options.scope) {
+            return Err(render_error(&spec.name, problem));
+        }
         let links = outbound.remove(&spec.name).unwrap_or_default();
         let mounted = files::MountedFiles::new(spec, addresses, &links, options, &mut file_names)?;
-        for (name, content) in mounted
-            .shared
-            .iter()
-            .filter(|(name, _)| shared_files.insert((*name).clone()))
-        {
-            objects.push(files::config_map(
-                &meta(name, options),
-                [(name, content.inline_bytes())],
-                options,
-            ));
+        for (name, content) in &mounted.shared {
+            if shared_files.insert(name.clone()) {
+                let file = (name, content.inline_bytes());
+                objects.push(files::config_map(&meta(name, options), [file], options));
+            }
         }
         objects.extend(mounted.objects(&node_meta(&spec.name, options), options));
-        let all_ports = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
+        let all_ports = spec
+            .components
+            .iter()
+            .flat_map(|component| ports(spec, component, addresses));
         objects.extend(node_service(&spec.name, all_ports.collect(), options));
         objects.push(pod::node_stateful_set(spec, addresses, &mounted, options)?);
     }
@@ -454,8 +457,10 @@ pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Opt
     if ports.is_empty() {
         return None;
     }
-    let tcp = |(name, number): (&&str, _)| json!({ "name": port_name(name), "port": number, "protocol": "TCP" });
-    let mut exposed: Vec<Value> = ports.iter().map(tcp).collect();
+    let mut exposed = Vec::new();
+    for (name, number) in &ports {
+        exposed.push(json!({ "name": port_name(name), "port": number, "protocol": "TCP" }));
+    }
     // Packet rules also act on UDP, so nodes may reach each other that way.
     if options.settings.link_faults == LinkFaults::Packets {
         for (name, number) in ports {
@@ -490,25 +495,27 @@ fn ports<'a>(
     addresses: &'a Addresses,
 ) -> impl Iterator<Item = (&'a str, u16)> {
     let numbers = addresses.nodes.get(&spec.name).map(|reserved| &reserved.ports);
-    (component.ports.iter()).filter_map(move |name| Some((name.as_str(), *numbers?.get(name)?)))
+    component
+        .ports
+        .iter()
+        .filter_map(move |name| Some((name.as_str(), *numbers?.get(name)?)))
 }
 
-/// Returns a component's (CPU, memory) requests. An unset request is the default request or the component's limit,
-/// whichever is lower.
-fn requests(spec: &NodeSpec, component: &Component) -> Result<(Quantity, Quantity), InfraError> {
-    let of = |what: &str, given: &Option<String>, limit: &Option<String>, default: &str| {
-        let parsed = |text: &str| parse_quantity(what, text).map_err(|error| error.on_node(&spec.name));
-        match (given, limit) {
-            (Some(given), _) => parsed(given),
-            (None, Some(limit)) => Ok(parsed(limit)?.min(parsed(default)?)),
-            (None, None) => parsed(default),
-        }
-    };
-    let resources = &component.resources;
-    Ok((
-        of("cpu", &resources.cpu, &resources.cpu_limit, DEFAULT_REQUESTS.0)?,
-        of("memory", &resources.memory, &resources.memory_limit, DEFAULT_REQUESTS.1)?,
-    ))
+/// Returns a component's (CPU, memory) requests.
+fn requests(component: &Component) -> Result<(Quantity, Quantity), InfraError> {
+    let own = &component.resources;
+    let cpu = request("cpu", &own.cpu, &own.cpu_limit, DEFAULT_REQUESTS.0)?;
+    let memory = request("memory", &own.memory, &own.memory_limit, DEFAULT_REQUESTS.1)?;
+    Ok((cpu, memory))
+}
+
+/// Returns the request for one resource. If none is `given`, it is the `default` or the `limit`, whichever is lower.
+fn request(what: &str, given: &Option<String>, limit: &Option<String>, default: &str) -> Result<Quantity, InfraError> {
+    match (given, limit) {
+        (Some(given), _) => parse_quantity(what, given),
+        (None, Some(limit)) => Ok(parse_quantity(what, limit)?.min(parse_quantity(what, default)?)),
+        (None, None) => parse_quantity(what, default),
+    }
 }
 
 fn parse_quantity(what: &str, text: &str) -> Result<Quantity, InfraError> {
@@ -522,54 +529,54 @@ fn render_error(node: &str, message: impl Into<String>) -> InfraError {
     InfraError::new(InfraCode::Render, message).on_node(node)
 }
 
-/// Checks that a node can run as a pod: its names are valid in Kubernetes, its ports are free, and it is not root.
-fn validate_spec(spec: &NodeSpec, addresses: &Addresses, scope: &RunScope) -> Result<(), InfraError> {
+/// Returns why a node cannot run as a pod: a name is not valid in Kubernetes, a port is taken, or it runs as root.
+fn find_spec_problem(spec: &NodeSpec, addresses: &Addresses, scope: &RunScope) -> Option<String> {
     let node = &spec.name;
-    let reject = |message: String| Err(render_error(node, message));
     // The pod's `controller-revision-hash` label is the name plus eleven characters.
     let longest = 52 - scope.prefix().len();
     if !is_dns_label(node, longest) {
-        return reject(format!(
+        return Some(format!(
             "the node name {node} must be at most {longest} letters, digits and dashes"
         ));
     }
     let Some(reserved) = addresses.nodes.get(node) else {
-        return reject(format!("{node} has no listen addresses assigned"));
+        return Some(format!("{node} has no listen addresses assigned"));
     };
     if spec.components.is_empty() {
-        return reject(format!("{node} has no component"));
+        return Some(format!("{node} has no component"));
     }
     let mut names = BTreeSet::from([containers::INSTALL, containers::RECEIVE]);
     for Component { name, user, ports, .. } in &spec.components {
         if !is_dns_label(name, 63) || !names.insert(name) {
-            return reject(format!(
+            return Some(format!(
                 "the component name {name} must be unique and consist of lower-case letters, digits and dashes"
             ));
         }
         if *user == Some(0) {
-            return reject(format!(
+            return Some(format!(
                 "the component {name} runs as root, which the `restricted` Pod Security Standard forbids"
             ));
         }
         if let Some(port) = ports.iter().find(|port| !reserved.ports.contains_key(*port)) {
-            return reject(format!(
+            return Some(format!(
                 "the component {name} lists the port `{port}`, which has no port number"
             ));
         }
     }
     let control = CONTROL_PORT_BASE..CONTROL_PORT_BASE + 1000;
     if let Some((port, number)) = reserved.ports.iter().find(|(_, number)| control.contains(number)) {
-        return reject(format!(
+        return Some(format!(
             "port `{port}` is {number}, but trialnet reserves the ports 20000 to 20999 in every pod"
         ));
     }
-    let is_invalid = |volume: &&String| !is_dns_label(volume, 30) || volume.starts_with("trialnet");
-    match spec.volumes.iter().find(is_invalid) {
-        Some(volume) => reject(format!(
-            "the volume name {volume} must be letters, digits and dashes, and not start with `trialnet`"
-        )),
-        None => Ok(()),
+    for volume in &spec.volumes {
+        if !is_dns_label(volume, 30) || volume.starts_with("trialnet") {
+            return Some(format!(
+                "the volume name {volume} must be letters, digits and dashes, and not start with `trialnet`"
+            ));
+        }
     }
+    None
 }
 
 /// Returns the labels common to all objects of a run.
@@ -596,18 +603,22 @@ fn node_meta(node: &str, options: &Options) -> Value {
 /// Returns the image that `options` assign to a node's component; fails if there is none.
 fn image_of<'a>(spec: &NodeSpec, component: &Component, options: &'a Options) -> Result<&'a Image, InfraError> {
     let key = (spec.name.clone(), component.name.clone());
-    let own = (component.program == Program::Trialnet).then_some(&options.own_image);
-    let missing = || render_error(&spec.name, format!("the component {} needs an image", component.name));
-    options.images.get(&key).or(own).ok_or_else(missing)
+    match options.images.get(&key) {
+        Some(image) => Ok(image),
+        None if component.program == Program::Trialnet => Ok(&options.own_image),
+        None => Err(render_error(
+            &spec.name,
+            format!("the component {} needs an image", component.name),
+        )),
+    }
 }
 
 /// Returns whether `text` is an RFC 1035 DNS label, as Service names must be.
 fn is_dns_label(text: &str, longest: usize) -> bool {
-    let is_allowed = |char: char| char.is_ascii_lowercase() || char.is_ascii_digit() || char == '-';
     text.len() <= longest
         && text.starts_with(|first: char| first.is_ascii_lowercase())
         && !text.ends_with('-')
-        && text.chars().all(is_allowed)
+        && text.chars().all(|char| matches!(char, 'a'..='z' | '0'..='9' | '-'))
 }
 
 /// Converts `name` to a valid container port name: at most 15 letters, digits and single dashes.

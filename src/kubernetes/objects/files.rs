@@ -32,7 +32,10 @@ const MIN_SHARED_BYTES: u64 = 32 * 1024;
 /// Returns the files that trialnet uploads to the node's pod, because they are on the host or do not fit into its
 /// ConfigMap or Secret.
 pub(crate) fn select_uploads(spec: &NodeSpec) -> Vec<&File> {
-    let (mut plain, mut secret, mut uploads) = (0, 0, Vec::new());
+    let mut uploads = Vec::new();
+    // The bytes that are mounted from the ConfigMap and from the Secret so far.
+    let mut plain = 0;
+    let mut secret = 0;
     for file in spec.components.iter().flat_map(|component| &component.files) {
         let mounted = if file.secret { &mut secret } else { &mut plain };
         match file.content {
@@ -49,11 +52,11 @@ pub(super) struct FileNames(BTreeMap<Arc<[u8]>, String>);
 
 impl FileNames {
     fn get_or_derive(&mut self, content: &Content) -> String {
-        let derive = || large_files::derive_name(content);
-        match content {
-            Content::Bytes(bytes) => self.0.entry(Arc::clone(bytes)).or_insert_with(derive).clone(),
-            Content::Path { .. } => derive(),
-        }
+        let Content::Bytes(bytes) = content else {
+            return large_files::derive_name(content);
+        };
+        let entry = self.0.entry(Arc::clone(bytes));
+        entry.or_insert_with(|| large_files::derive_name(content)).clone()
     }
 }
 
@@ -88,16 +91,7 @@ impl MountedFiles {
         let settings = &options.settings;
         let has_proxies = settings.deployed.is_empty() && !settings.dial_by_name;
         let proxied = if has_proxies { links } else { &[] };
-        // The pods of a deployed group may come later. A node that tells its peers its own name resolves that too.
-        let named = links
-            .iter()
-            .flat_map(|link| [(&link.from, &link.port), (&link.to, &link.port)]);
-        let named = named
-            .filter(|(node, _)| settings.dial_by_name && !settings.is_deployed(node))
-            .unique();
-        let peer_names: Vec<(String, u16)> = named
-            .filter_map(|(node, port)| Some((options.scope.name(node), *addresses.nodes.get(node)?.ports.get(port)?)))
-            .collect();
+        let peer_names = peer_names(addresses, links, options);
         // The files of earlier components, each with the user that writes it.
         let mut earlier: Vec<(Option<u32>, SpecFile)> = Vec::new();
         for (index, component) in spec.components.iter().enumerate() {
@@ -171,7 +165,8 @@ impl MountedFiles {
         if size <= parse_quantity("storage", storage)?.bytes() / 2 {
             return Ok(());
         }
-        let (shown, suggested) = (format_size(size), (10 * size).div_ceil(1 << 30));
+        let shown = format_size(size);
+        let suggested = (10 * size).div_ceil(1 << 30);
         let message = format!("the node's files take {shown}, which is more than half of its volume of {storage}");
         let help = format!(
             "set `storage = \"{suggested}Gi\"` in [backend.kubernetes]; a node's database takes several times the \
@@ -189,13 +184,18 @@ impl MountedFiles {
         names: &mut FileNames,
     ) -> Result<Vec<SpecFile>, InfraError> {
         let uploads = select_uploads(spec);
-        let take = |file: &File| {
-            let inside = |part: Part<'_>| matches!(part, Part::Normal(_) | Part::CurDir);
-            if !spec.volumes.contains(&file.volume) || !file.path.components().all(inside) {
-                let (path, volumes) = (file.path.display(), spec.volumes.join(", "));
+        let mut files = Vec::new();
+        for file in &component.files {
+            let is_inside = file
+                .path
+                .components()
+                .all(|part| matches!(part, Part::Normal(_) | Part::CurDir));
+            if !spec.volumes.contains(&file.volume) || !is_inside {
                 let message = format!(
-                    "{path} in volume {} is outside the node's volumes ({volumes})",
-                    file.volume
+                    "{} in volume {} is outside the node's volumes ({})",
+                    file.path.display(),
+                    file.volume,
+                    spec.volumes.join(", ")
                 );
                 return Err(InfraError::new(InfraCode::Home, message).on_node(&spec.name));
             }
@@ -217,15 +217,15 @@ impl MountedFiles {
                 kept.insert(key.clone(), file.content.inline_bytes().to_vec());
                 Path::new(dir).join(key)
             };
-            Ok(SpecFile {
+            files.push(SpecFile {
                 from,
                 to: pod::volume_path(&file.volume).join(&file.path),
                 secret: file.secret,
                 write: file.write,
                 link: matches!(file.content, Content::Path { .. }),
-            })
-        };
-        component.files.iter().map(take).collect()
+            });
+        }
+        Ok(files)
     }
 
     /// Builds the node's ConfigMap and, if it has any secret, its Secret.
@@ -297,55 +297,86 @@ pub(super) fn large_files_directory(spec: &NodeSpec) -> PathBuf {
     home(spec).join(large_files::DIRECTORY)
 }
 
+/// Returns the host name and port of each end of `links`; none unless the nodes dial by name. That includes the node's
+/// own name, which it resolves if it tells it to its peers.
+fn peer_names(addresses: &Addresses, links: &[LinkId], options: &Options) -> Vec<(String, u16)> {
+    if !options.settings.dial_by_name {
+        return Vec::new();
+    }
+    let ends = links
+        .iter()
+        .flat_map(|link| [(&link.from, &link.port), (&link.to, &link.port)]);
+    let mut names = Vec::new();
+    for (node, port) in ends.unique() {
+        // The pods of a deployed group may come later.
+        if !options.settings.is_deployed(node)
+            && let Some(&number) = addresses.nodes.get(node).and_then(|own| own.ports.get(port))
+        {
+            names.push((options.scope.name(node), number));
+        }
+    }
+    names
+}
+
 /// Returns the faults on a component's outgoing links that its supervisor must apply as soon as the pod starts.
 fn initial_link_shapes(spec: &NodeSpec, component: &Component, options: &Options) -> Vec<LinkShape> {
-    let own = |shape: &&LinkShape| shape.link.from == spec.name && component.ports.contains(&shape.link.port);
-    options.shapes.iter().filter(own).cloned().collect()
+    let own = options
+        .shapes
+        .iter()
+        .filter(|shape| shape.link.from == spec.name && component.ports.contains(&shape.link.port));
+    own.cloned().collect()
 }
 
 /// Returns the node's outgoing links whose proxies run in the container of `spec.components[index]`, including those
 /// that lead from the node's advertised addresses to itself.
-///
-/// A link's proxy runs in the first component that has a port named `link.port`, or else in the node's first component.
 fn outbound_links(
     spec: &NodeSpec,
     index: usize,
     addresses: &Addresses,
     links: &[LinkId],
 ) -> Result<Vec<SpecLink>, InfraError> {
-    let is_proxied_here = |port: &String| {
-        let has = |component: &Component| component.ports.contains(port);
-        spec.components.iter().position(has).unwrap_or(0) == index
-    };
-    let dials = |link: &&LinkId| link.from == spec.name && is_proxied_here(&link.port);
-    let spec_links = links.iter().filter(dials).map(|link| {
-        let listen = addresses.links.get(link);
-        let to = addresses.nodes.get(&link.to);
-        match (listen, to.and_then(|to| Some((&to.host, to.ports.get(&link.port)?)))) {
-            (Some(listen), Some((host, port))) => Ok(SpecLink {
-                link: link.clone(),
-                listen: *listen,
-                host: host.clone(),
-                port: *port,
-            }),
-            _ => Err(render_error(
-                &spec.name,
-                format!(
-                    "no proxy address is assigned to the link to {} ({})",
-                    link.to, link.port
-                ),
-            )),
+    let mut outbound = Vec::new();
+    for link in links {
+        let LinkId { from, to, port } = link;
+        if *from != spec.name || proxy_component(spec, port) != index {
+            continue;
         }
-    });
-    let own = addresses.nodes.get(&spec.name).into_iter().flat_map(|own| {
-        let advertised = own.advertised.iter();
-        let proxied = advertised.filter(|(port, address)| address.ip().is_loopback() && is_proxied_here(port));
-        proxied.map(|(port, listen)| SpecLink {
-            link: LinkId::to_self(&spec.name, port),
-            listen: *listen,
-            host: Ipv4Addr::LOCALHOST.to_string(),
-            port: own.ports[port],
-        })
-    });
-    spec_links.chain(own.map(Ok)).collect()
+        let target = addresses
+            .nodes
+            .get(to)
+            .and_then(|to| Some((&to.host, to.ports.get(port)?)));
+        let (Some(&listen), Some((host, &number))) = (addresses.links.get(link), target) else {
+            let message = format!("no proxy address is assigned to the link to {to} ({port})");
+            return Err(render_error(&spec.name, message));
+        };
+        outbound.push(SpecLink {
+            link: link.clone(),
+            listen,
+            host: host.clone(),
+            port: number,
+        });
+    }
+    let Some(own) = addresses.nodes.get(&spec.name) else {
+        return Ok(outbound);
+    };
+    for (port, &listen) in &own.advertised {
+        if listen.ip().is_loopback() && proxy_component(spec, port) == index {
+            outbound.push(SpecLink {
+                link: LinkId::to_self(&spec.name, port),
+                listen,
+                host: Ipv4Addr::LOCALHOST.to_string(),
+                port: own.ports[port],
+            });
+        }
+    }
+    Ok(outbound)
+}
+
+/// Returns the index of the component that runs the proxies of the links on `port`: the first that has a port of that
+/// name, or else the node's first component.
+fn proxy_component(spec: &NodeSpec, port: &String) -> usize {
+    spec.components
+        .iter()
+        .position(|component| component.ports.contains(port))
+        .unwrap_or(0)
 }

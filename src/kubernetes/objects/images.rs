@@ -94,13 +94,14 @@ impl Images {
         groups: Vec<Vec<NodeSpec>>,
     ) -> Result<(Self, Vec<ComponentImages>), InfraError> {
         let platform = Platform::read(cluster.provider, client).await;
-        let (settings, exe) = (settings.clone(), exe.to_owned());
+        let settings = settings.clone();
+        let exe = exe.to_owned();
         let building = tasks::spawn_blocking(move || {
             let mut images = Self::new(&settings, platform, &exe, has_own_chains)?;
-            let chosen: Vec<ComponentImages> = groups
-                .iter()
-                .map(|specs| images.choose(specs))
-                .collect::<Result<_, _>>()?;
+            let mut chosen = Vec::new();
+            for specs in &groups {
+                chosen.push(images.choose(specs)?);
+            }
             Ok::<_, InfraError>((images, chosen))
         });
         let (images, mut chosen) = building
@@ -148,8 +149,9 @@ impl Images {
         let mut images = BTreeMap::new();
         for spec in specs {
             for component in &spec.components {
-                let image = self.choose_for(component).map_err(|error| error.on_node(&spec.name))?;
-                images.extend(image.map(|image| ((spec.name.clone(), component.name.clone()), image)));
+                if let Some(image) = self.choose_for(component).map_err(|error| error.on_node(&spec.name))? {
+                    images.insert((spec.name.clone(), component.name.clone()), image);
+                }
             }
         }
         Ok(images)
@@ -226,15 +228,17 @@ impl Images {
             }));
         }
         let Platform { can_load, arch, .. } = &self.platform;
-        let on_host = match binary.as_deref().filter(|_| *can_load) {
-            Some(binary) => find_program(binary, download.as_deref()),
-            None => Err("no binary is set".to_owned()),
+        let on_host = match binary {
+            Some(binary) if *can_load => find_program(binary, download.as_deref()),
+            _ => Err("no binary is set".to_owned()),
         };
         // Without an `image`, the attempt to build one from a script reports the cause.
-        let is_unusable = |path: &Path| image::is_foreign(path, arch) || (image.is_some() && image::is_script(path));
-        if let Some(path) = on_host.clone().ok().filter(|path| !is_unusable(path)) {
+        if let Ok(path) = &on_host
+            && !image::is_foreign(path, arch)
+            && (image.is_none() || !image::is_script(path))
+        {
             let library_path = component.env.get("LD_LIBRARY_PATH").cloned().unwrap_or_default();
-            return self.build_from(path, library_path).map(Some);
+            return self.build_from(path.clone(), library_path).map(Some);
         }
         if let Some(name) = image {
             return Ok(Some(self.named(name, program, guesses.as_deref())));

@@ -61,12 +61,13 @@ pub fn spec(job: &Job) -> NodeSpec {
 #[must_use]
 pub fn claims(job: &Job, options: &Options) -> Vec<Manifest> {
     let Some(node) = &job.node else { return Vec::new() };
-    let claim = |volume: &String| {
+    let mut claims = Vec::new();
+    for volume in &job.volumes {
         let mut metadata = node_meta(node, options);
         metadata["name"] = claim_name(volume, node, options).into();
-        pod::claim(&metadata, node, options)
-    };
-    job.volumes.iter().map(claim).collect()
+        claims.push(pod::claim(&metadata, node, options));
+    }
+    claims
 }
 
 /// Builds the Secret that holds the job's commands and files, as a [`JobSpec`], and its secret parameters.
@@ -87,7 +88,8 @@ pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, I
     };
     let json = serde_json::to_vec(&spec).expect("a task has only string keys");
     if json.len() > MAX_OBJECT_BYTES {
-        let (name, size) = (&job.name, json.len());
+        let name = &job.name;
+        let size = json.len();
         let message =
             format!("job {name} and its files take {size} bytes, but a Secret holds at most {MAX_OBJECT_BYTES}");
         let help = "give the job fewer `inputs`, or include the files in its image";
@@ -104,12 +106,13 @@ pub fn secret(job: &Job, image: &Image, options: &Options) -> Result<Manifest, I
 pub fn pod(job: &Job, image: &Image, options: &Options) -> Manifest {
     let name = pod_name(&job.name);
     let node = job.node.as_deref().unwrap_or_default();
-    let volume = |name: &String| {
-        let claim = claim_name(name, node, options);
-        json!({ "name": name, "persistentVolumeClaim": { "claimName": claim } })
-    };
-    let mut volumes: Vec<_> = job.volumes.iter().map(volume).collect();
-    let mut mounts: Vec<_> = job.volumes.iter().map(|volume| pod::data_mount(volume)).collect();
+    let mut volumes = Vec::new();
+    let mut mounts = Vec::new();
+    for volume in &job.volumes {
+        let claim = claim_name(volume, node, options);
+        volumes.push(json!({ "name": volume, "persistentVolumeClaim": { "claimName": claim } }));
+        mounts.push(pod::data_mount(volume));
+    }
     if job.volumes.is_empty() {
         volumes.push(json!({ "name": SCRATCH, "emptyDir": {} }));
         mounts.push(pod::data_mount(SCRATCH));

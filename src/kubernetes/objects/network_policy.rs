@@ -40,22 +40,23 @@ pub(super) fn isolate(options: &Options) -> Option<Manifest> {
 /// policies of the namespace restrict their egress. Each selects only pods that are restricted already, because it
 /// would cut off any other.
 pub(crate) fn complement(existing: &[NetworkPolicy], options: &Options) -> Vec<Manifest> {
-    let foreign = existing.iter().filter(|policy| !policy.labels().contains_key(RUN));
-    let specs = foreign.map(|policy| json!(policy.spec));
-    let restricting = specs.filter(|spec| {
-        spec["policyTypes"]
+    let mut selectors = Vec::new();
+    for policy in existing.iter().filter(|policy| !policy.labels().contains_key(RUN)) {
+        let spec = json!(policy.spec);
+        let restricts_egress = spec["policyTypes"]
             .as_array()
-            .is_some_and(|all| all.contains(&json!("Egress")))
-    });
-    let selectors = restricting
-        .map(|spec| spec["podSelector"].clone())
-        .unique_by(Value::to_string);
-    let allow = |(index, mut selector): (usize, Value)| {
+            .is_some_and(|all| all.contains(&json!("Egress")));
+        if restricts_egress && !selectors.contains(&spec["podSelector"]) {
+            selectors.push(spec["podSelector"].clone());
+        }
+    }
+    let mut policies = Vec::new();
+    for (index, mut selector) in selectors.into_iter().enumerate() {
         patch::merge(&mut selector, &json!({ "matchLabels": { RUN: options.run } }));
         let spec = json!({ "podSelector": selector, "policyTypes": ["Egress"], "egress": egress_rules(options) });
-        build(&format!("trialnet-egress-{index}"), &spec, options)
-    };
-    selectors.enumerate().map(allow).collect()
+        policies.push(build(&format!("trialnet-egress-{index}"), &spec, options));
+    }
+    policies
 }
 
 /// Builds the policy that lets other clusters connect to these `ports`.
@@ -70,18 +71,19 @@ pub(crate) fn reach_clusters(remote: &[ExposedCluster], options: &Options) -> Op
     if remote.is_empty() || options.settings.isolation == Isolation::None {
         return None;
     }
-    let allow = |cluster: &ExposedCluster| {
+    let mut rules = Vec::new();
+    for cluster in remote {
         let addresses = cluster.nodes.values().flat_map(|routes| routes.values());
         let ports = addresses.chain([&cluster.monitor]).map(SocketAddr::port);
         let range = IpNet::from(cluster.monitor.ip()).to_string();
-        json!({ "to": [{ "ipBlock": { "cidr": range } }], "ports": tcp_and_udp(ports) })
-    };
+        rules.push(json!({ "to": [{ "ipBlock": { "cidr": range } }], "ports": tcp_and_udp(ports) }));
+    }
     // If two contexts lead to one cluster, the policy sees the pod behind the NodePort.
-    let rules = remote.iter().map(allow).chain([json!({ "to": [run_pods(options)] })]);
+    rules.push(json!({ "to": [run_pods(options)] }));
     let spec = json!({
         "podSelector": { "matchLabels": { RUN: options.run, RELAY: "true" } },
         "policyTypes": ["Egress"],
-        "egress": rules.collect_vec(),
+        "egress": rules,
     });
     Some(build("trialnet-relays", &spec, options))
 }
@@ -91,9 +93,10 @@ fn run_pods(options: &Options) -> Value {
     let runs: BTreeSet<&String> = options.related_runs.iter().chain([&options.run]).collect();
     let related = json!({ "matchExpressions": [{ "key": RUN, "operator": "In", "values": runs }] });
     // In a namespace of the run, the pods of the user's objects are peers too.
-    match options.scope.is_shared() {
-        true => json!({ "podSelector": related }),
-        false => json!({ "namespaceSelector": related }),
+    if options.scope.is_shared() {
+        json!({ "podSelector": related })
+    } else {
+        json!({ "namespaceSelector": related })
     }
 }
 
@@ -108,23 +111,29 @@ fn egress_rules(options: &Options) -> Value {
 
 /// Returns the peer of a rule for an address range, or for the name of a namespace.
 fn destination(entry: &str) -> Value {
-    match entry.contains('/') {
-        true => json!({ "ipBlock": { "cidr": entry } }),
-        false => json!({ "namespaceSelector": { "matchLabels": { NAMESPACE_NAME: entry } } }),
+    if entry.contains('/') {
+        json!({ "ipBlock": { "cidr": entry } })
+    } else {
+        json!({ "namespaceSelector": { "matchLabels": { NAMESPACE_NAME: entry } } })
     }
 }
 
 /// Returns the spec of a policy with one ingress `rule` for the run's pods; `None` if they are not isolated.
 fn allow_ingress(rule: &Value, options: &Options) -> Option<Value> {
+    if options.settings.isolation == Isolation::None {
+        return None;
+    }
     let is_not_probe = json!({ "key": PROBE, "operator": "DoesNotExist" });
     let pods = json!({ "matchLabels": { RUN: options.run }, "matchExpressions": [is_not_probe] });
-    let spec = json!({ "podSelector": pods, "policyTypes": ["Ingress"], "ingress": [rule] });
-    (options.settings.isolation != Isolation::None).then_some(spec)
+    Some(json!({ "podSelector": pods, "policyTypes": ["Ingress"], "ingress": [rule] }))
 }
 
 fn tcp_and_udp(ports: impl IntoIterator<Item = u16>) -> Value {
-    let both = |port| ["TCP", "UDP"].map(|protocol| json!({ "port": port, "protocol": protocol }));
-    ports.into_iter().flat_map(both).collect()
+    let mut entries = Vec::new();
+    for port in ports {
+        entries.extend(["TCP", "UDP"].map(|protocol| json!({ "port": port, "protocol": protocol })));
+    }
+    entries.into()
 }
 
 fn build(name: &str, spec: &Value, options: &Options) -> Manifest {

@@ -155,7 +155,8 @@ impl Agents<'_> {
 
     fn keys(&self, keys: &BTreeMap<&str, String>) -> Manifest {
         // Not `stringData`: `kubectl apply` would keep the key of a namespace that is no longer listed.
-        let data: BTreeMap<_, _> = (keys.iter())
+        let data: BTreeMap<_, _> = keys
+            .iter()
             .map(|(namespace, key)| (namespace, k8s_openapi::ByteString(key.clone().into_bytes())))
             .collect();
         self.build::<Secret>(json!({ "metadata": self.metadata(&self.keys_name()), "data": data }))
@@ -198,8 +199,10 @@ impl Agents<'_> {
 
 /// Returns the affinity that selects exactly these cluster nodes.
 pub(crate) fn affinity(hosts: &BTreeSet<String>) -> Value {
-    let term = |host| json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [host] }] });
-    let mut terms: Vec<Value> = hosts.iter().map(term).collect();
+    let mut terms = Vec::new();
+    for host in hosts {
+        terms.push(json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [host] }] }));
+    }
     if terms.is_empty() {
         // The list must not be empty. An empty term matches no cluster node.
         terms.push(json!({}));

@@ -3,6 +3,7 @@
 //! The observer has no node label, Service or PersistentVolumeClaim, and the PodDisruptionBudget does not count it. It
 //! buffers its records in an emptyDir, which survives container restarts but not pod deletion.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -32,25 +33,18 @@ const SPOOL_SIZE_LIMIT: &str = "320Mi";
 /// # Errors
 /// If a target's port was not reserved.
 pub fn file(observer: &Observer, addresses: &Addresses) -> Result<ObserverFile, InfraError> {
-    let target_address = |(node, port): &(String, String)| {
-        let ports = addresses.nodes.get(node).map(|reserved| &reserved.ports);
-        let unreserved = || {
-            render_error(
-                node,
-                format!("the observer cannot poll `{port}`, which has no port number"),
-            )
+    let mut targets = BTreeMap::new();
+    for (node, port) in &observer.targets {
+        let Some(number) = addresses.nodes.get(node).and_then(|reserved| reserved.ports.get(port)) else {
+            let message = format!("the observer cannot poll `{port}`, which has no port number");
+            return Err(render_error(node, message));
         };
-        let number = ports.and_then(|ports| ports.get(port)).ok_or_else(unreserved)?;
-        Ok((node.clone(), format!("{}:{number}", addresses.nodes[node].host)))
-    };
+        targets.insert(node.clone(), format!("{}:{number}", addresses.nodes[node].host));
+    }
     Ok(ObserverFile {
         listen: PORT,
         spool: Path::new(pod::STATE).join(CONTAINER),
-        targets: observer
-            .targets
-            .iter()
-            .map(target_address)
-            .collect::<Result<_, InfraError>>()?,
+        targets,
         settings: observer.settings.clone(),
     })
 }

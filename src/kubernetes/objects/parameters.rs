@@ -22,8 +22,12 @@ pub(super) fn used_by(env: &BTreeMap<String, String>, options: &Options) -> BTre
 pub(super) fn values_of(variables: &BTreeSet<String>, options: &Options) -> BTreeMap<String, ByteString> {
     let mut data = BTreeMap::new();
     for variable in variables {
-        let value = std::env::var(variable).ok().filter(|_| options.reveals_secrets);
-        data.insert(key_of(variable), ByteString(value.unwrap_or_default().into()));
+        let value = if options.reveals_secrets {
+            std::env::var(variable).unwrap_or_default()
+        } else {
+            String::new()
+        };
+        data.insert(key_of(variable), ByteString(value.into()));
     }
     data
 }

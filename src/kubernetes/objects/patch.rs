@@ -28,8 +28,12 @@ const MERGE_KEYS: [(&str, &str); 12] = [
 pub(crate) fn apply(patches: &[ObjectPatch], kind: &str, node: Option<&str>, object: &mut Value) {
     let own_spec = (kind == "Pod" && !patches.is_empty()).then(|| object["spec"].clone());
     for patch in patches {
-        let has_node = |nodes: &Vec<String>| nodes.iter().any(|name| Some(name.as_str()) == node);
-        if (patch.kind == PatchKind::Any || patch.kind.as_str() == kind) && patch.nodes.as_ref().is_none_or(has_node) {
+        let has_kind = patch.kind == PatchKind::Any || patch.kind.as_str() == kind;
+        let has_node = patch
+            .nodes
+            .as_ref()
+            .is_none_or(|nodes| nodes.iter().any(|name| Some(name.as_str()) == node));
+        if has_kind && has_node {
             merge(object, &patch.fields);
         }
     }
@@ -56,15 +60,6 @@ fn keep_placement(own: &Value, patched: &mut Value) {
     let Some(affinity) = own.get("affinity") else { return };
     let requested = patched["affinity"].clone();
     merge(patched, &json!({ "affinity": affinity }));
-    let union = |lists: [&Value; 2]| -> Value {
-        lists
-            .into_iter()
-            .filter_map(Value::as_array)
-            .flatten()
-            .unique()
-            .cloned()
-            .collect()
-    };
     if let Some(terms) = patched.pointer_mut(&format!("/affinity/podAntiAffinity/{REQUIRED}")) {
         *terms = union([terms, &requested["podAntiAffinity"][REQUIRED]]);
     }
@@ -73,14 +68,19 @@ fn keep_placement(own: &Value, patched: &mut Value) {
     if let Some(own_expressions) = affinity.pointer(&format!("{terms}/0/matchExpressions"))
         && let Some(Value::Array(requested)) = requested.pointer(&terms)
     {
-        let narrow = |mut term: Value| {
+        let mut narrowed = requested.clone();
+        for term in &mut narrowed {
             let expressions = union([&term["matchExpressions"], own_expressions]);
-            merge(&mut term, &json!({ "matchExpressions": expressions }));
-            term
-        };
-        patched["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"] =
-            requested.iter().cloned().map(narrow).collect();
+            merge(term, &json!({ "matchExpressions": expressions }));
+        }
+        patched["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"] = narrowed.into();
     }
+}
+
+/// Returns the distinct items of two `lists`. Any other value counts as an empty list.
+fn union(lists: [&Value; 2]) -> Value {
+    let items = lists.into_iter().filter_map(Value::as_array).flatten();
+    items.unique().cloned().collect()
 }
 
 /// Merges `patch` into `target`.

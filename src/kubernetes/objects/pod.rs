@@ -138,13 +138,17 @@ pub(super) fn node_stateful_set(
     mounted: &MountedFiles,
     options: &Options,
 ) -> Result<Manifest, InfraError> {
-    let containers: Vec<Value> = (spec.components.iter())
+    let containers: Vec<Value> = spec
+        .components
+        .iter()
         .map(|component| container(spec, component, addresses, mounted, options))
         .try_collect()?;
     let mut pod = restricted_pod(options, &containers, &volumes(spec, mounted, options, &containers));
     pod["securityContext"]["sysctls"] = json!([reserved_ports(spec, addresses)]);
     pod["terminationGracePeriodSeconds"] = NODE_TERMINATION_GRACE_SECS.into();
-    if let (Some(init), false) = (pod["initContainers"].as_array_mut(), mounted.uploads.is_empty()) {
+    if !mounted.uploads.is_empty()
+        && let Some(init) = pod["initContainers"].as_array_mut()
+    {
         init.push(receive_container(spec, mounted, options));
     }
     if options.dedicated.contains(&spec.name) {
@@ -161,13 +165,14 @@ pub(super) fn node_stateful_set(
     // An upgrade deletes the pod itself, or keeps it and replaces one container.
     set["spec"]["updateStrategy"] = json!({ "type": "OnDelete" });
     if options.persistence == Persistence::Volume {
-        let template = |volume| {
+        let mut templates = Vec::new();
+        for volume in &spec.volumes {
             // The StatefulSet controller copies the owner to the claims.
             let owners = [options.lease_reference()];
             let metadata = json!({ "name": volume, "labels": labels(options), "ownerReferences": owners });
-            claim(&metadata, &spec.name, options).value
-        };
-        set["spec"]["volumeClaimTemplates"] = spec.volumes.iter().map(template).collect();
+            templates.push(claim(&metadata, &spec.name, options).value);
+        }
+        set["spec"]["volumeClaimTemplates"] = templates.into();
     }
     let mut set = options.build::<StatefulSet>(set);
     restore_declared_resources(&mut set.value["spec"]["template"]["spec"], spec);
@@ -191,7 +196,10 @@ fn restore_declared_resources(pod: &mut Value, spec: &NodeSpec) {
 ///
 /// Without the sysctl, a client could get a stopped component's port as its source port, and so block the restart.
 fn reserved_ports(spec: &NodeSpec, addresses: &Addresses) -> Option<Value> {
-    let all = (spec.components.iter()).flat_map(|component| ports(spec, component, addresses));
+    let all = spec
+        .components
+        .iter()
+        .flat_map(|component| ports(spec, component, addresses));
     let numbers: BTreeSet<u16> = all.map(|(_, number)| number).collect();
     let ephemeral = numbers.range(FIRST_EPHEMERAL_PORT..).join(",");
     (!ephemeral.is_empty()).then(|| json!({ "name": "net.ipv4.ip_local_reserved_ports", "value": ephemeral }))
@@ -210,9 +218,11 @@ fn dedicated_affinity(options: &Options) -> Value {
 
 /// Returns a node affinity for (`In`) or against (`NotIn`) the `reserved` cluster nodes; `None` if there are none.
 fn reserved_node_affinity(reserved: &[String], operator: &str) -> Option<Value> {
+    if reserved.is_empty() {
+        return None;
+    }
     let term = json!({ "matchExpressions": [{ "key": HOSTNAME, "operator": operator, "values": reserved }] });
-    let affinity = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
-    (!reserved.is_empty()).then_some(affinity)
+    Some(json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } }))
 }
 
 /// Returns the spec of a pod that meets the `restricted` Pod Security Standard. If a container mounts a copy of the
@@ -313,14 +323,16 @@ fn container(
         mounts.push(read_only_mount("trialnet-secrets", SECRETS));
     }
     mounts.extend(spec.volumes.iter().map(|volume| data_mount(volume)));
-    let port = |(name, number)| json!({ "name": port_name(name), "containerPort": number, "protocol": "TCP" });
+    let ports: Value = ports(spec, component, addresses)
+        .map(|(name, number)| json!({ "name": port_name(name), "containerPort": number, "protocol": "TCP" }))
+        .collect();
     let given = &component.resources;
-    let (cpu, memory) = requests(spec, component)?;
+    let (cpu, memory) = requests(component).map_err(|error| error.on_node(&spec.name))?;
     let spec_path = format!("{SPEC}/{}", spec_file(&component.name));
     let fields = json!({
         "name": component.name,
         "command": agent_command(&[&trialnet_agent::SUPERVISE[..], &[&spec_path]].concat()),
-        "ports": ports(spec, component, addresses).map(port).collect_vec(),
+        "ports": ports,
         "resources": {
             "requests": {
                 "cpu": given.cpu.clone().unwrap_or_else(|| cpu.to_string()),
@@ -335,22 +347,17 @@ fn container(
 }
 
 fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, containers: &[Value]) -> Vec<Value> {
-    let item = |key: &String| json!({ "key": key, "path": key });
     let object = options.scope.name(&spec.name);
-    let config_map =
-        |name: &str, items: Value| json!({ "name": name, "configMap": { "name": object, "items": items } });
-    let specs: Value = mounted.specs.keys().map(item).collect();
     let mut volumes = Vec::new();
     if mounted.has_secret_specs {
-        let secret = json!({ "secretName": object, "defaultMode": SECRET_MODE, "items": specs });
-        volumes.push(json!({ "name": "trialnet-spec", "secret": secret }));
+        volumes.push(secret_volume("trialnet-spec", &object, &mounted.specs));
     } else {
-        volumes.push(config_map("trialnet-spec", specs));
+        volumes.push(config_map_volume("trialnet-spec", &object, &mounted.specs));
     }
     volumes.push(empty_dir("trialnet-state"));
     volumes.extend(image_volumes(containers));
     if !mounted.files.is_empty() {
-        volumes.push(config_map("trialnet-files", mounted.files.keys().map(item).collect()));
+        volumes.push(config_map_volume("trialnet-files", &object, &mounted.files));
     }
     if !mounted.shared.is_empty() {
         let sources: Value = mounted
@@ -361,19 +368,35 @@ fn volumes(spec: &NodeSpec, mounted: &MountedFiles, options: &Options, container
         volumes.push(json!({ "name": "trialnet-shared", "projected": { "sources": sources } }));
     }
     if !mounted.secrets.is_empty() {
-        let items: Value = mounted.secrets.keys().map(item).collect();
-        let secret = json!({ "secretName": object, "defaultMode": SECRET_MODE, "items": items });
-        volumes.push(json!({ "name": "trialnet-secrets", "secret": secret }));
+        volumes.push(secret_volume("trialnet-secrets", &object, &mounted.secrets));
     }
     let size = options.settings.storage.as_deref().unwrap_or(MEMORY_STORAGE);
-    let in_memory = |name| json!({ "name": name, "emptyDir": { "medium": "Memory", "sizeLimit": size } });
-    match options.persistence {
-        // Provided by the StatefulSet's claim templates.
-        Persistence::Volume => {}
-        Persistence::Memory => volumes.extend(spec.volumes.iter().map(in_memory)),
-        Persistence::Ephemeral => volumes.extend(spec.volumes.iter().map(|volume| empty_dir(volume))),
+    for name in &spec.volumes {
+        match options.persistence {
+            // Provided by the StatefulSet's claim templates.
+            Persistence::Volume => {}
+            Persistence::Memory => {
+                volumes.push(json!({ "name": name, "emptyDir": { "medium": "Memory", "sizeLimit": size } }));
+            }
+            Persistence::Ephemeral => volumes.push(empty_dir(name)),
+        }
     }
     volumes
+}
+
+/// Returns the volume `name`, which has these `files` of a ConfigMap.
+fn config_map_volume<T>(name: &str, config_map: &str, files: &BTreeMap<String, T>) -> Value {
+    json!({ "name": name, "configMap": { "name": config_map, "items": volume_items(files) } })
+}
+
+/// Returns the volume `name`, which has these `files` of a Secret.
+fn secret_volume<T>(name: &str, secret: &str, files: &BTreeMap<String, T>) -> Value {
+    let source = json!({ "secretName": secret, "defaultMode": SECRET_MODE, "items": volume_items(files) });
+    json!({ "name": name, "secret": source })
+}
+
+fn volume_items<T>(files: &BTreeMap<String, T>) -> Value {
+    files.keys().map(|key| json!({ "key": key, "path": key })).collect()
 }
 
 fn empty_dir(name: &str) -> Value {

@@ -57,10 +57,12 @@ impl RunScope {
     /// # Errors
     /// `infra/cluster-config` if it needs a namespace of its own.
     pub fn check_settings(&self, settings: &Kubernetes) -> Result<(), InfraError> {
-        match settings.own_namespace_reason().filter(|_| self.is_shared()) {
-            Some(reason) => Err(InfraError::new(InfraCode::ClusterConfig, reason).with_help("remove --namespace")),
-            None => Ok(()),
+        if self.is_shared()
+            && let Some(reason) = settings.own_namespace_reason()
+        {
+            return Err(InfraError::new(InfraCode::ClusterConfig, reason).with_help("remove --namespace"));
         }
+        Ok(())
     }
 
     /// Returns the prefix of the run's object names; empty unless the namespace is shared.

@@ -9,15 +9,17 @@ use super::{DEFAULT_REQUESTS, Manifest, Options, VOTING, lease, meta, namespace,
 /// Builds the objects that must exist before any pod of the run: LimitRange, NetworkPolicy, PDB and Secrets.
 #[must_use]
 pub fn prerequisites(options: &Options) -> Vec<Manifest> {
-    // Default requests, so that the quota does not reject pods that declare none. There are no default limits, since
-    // they could be lower than a node's requests.
-    let requests = json!({ "cpu": DEFAULT_REQUESTS.0, "memory": DEFAULT_REQUESTS.1 });
-    let defaults = options.build::<LimitRange>(json!({
-        "metadata": meta("defaults", options),
-        "spec": { "limits": [{ "type": "Container", "defaultRequest": requests }] },
-    }));
+    let mut objects = Vec::new();
     // A LimitRange applies to all workloads of its namespace.
-    let mut objects: Vec<_> = (!options.scope.is_shared()).then_some(defaults).into_iter().collect();
+    if !options.scope.is_shared() {
+        // Default requests, so that the quota does not reject pods that declare none. There are no default limits,
+        // since they could be lower than a node's requests.
+        let requests = json!({ "cpu": DEFAULT_REQUESTS.0, "memory": DEFAULT_REQUESTS.1 });
+        objects.push(options.build::<LimitRange>(json!({
+            "metadata": meta("defaults", options),
+            "spec": { "limits": [{ "type": "Container", "defaultRequest": requests }] },
+        })));
+    }
     objects.extend(network_policy::isolate(options));
     if let Some(min) = options.min_available {
         let voting = options.select_pods(json!({ VOTING: "true" }));
@@ -34,9 +36,10 @@ pub fn prerequisites(options: &Options) -> Vec<Manifest> {
 #[must_use]
 pub fn preview(options: &Options) -> Vec<Manifest> {
     let lease = lease::job(options, lease::DEFAULT_EXPIRY);
-    let mut objects = match options.scope.is_shared() {
-        true => vec![lease],
-        false => vec![namespace(options), lease, lease::service(options)],
+    let mut objects = if options.scope.is_shared() {
+        vec![lease]
+    } else {
+        vec![namespace(options), lease, lease::service(options)]
     };
     objects.extend(prerequisites(options));
     objects

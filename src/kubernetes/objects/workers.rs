@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Secret;
-use serde_json::{Value, json};
+use serde_json::json;
 use trialnet_model::definition::spec::Program;
 
 use super::{Image, Manifest, Options, labels, meta, parameters, pod};
@@ -34,22 +34,18 @@ pub struct WorkerSpec {
 
 /// Builds the Secret with the files and the secret parameters, and the Job, which fails after `timeout`.
 pub(crate) fn build(spec: &WorkerSpec, image: &Image, timeout: Duration, options: &Options) -> [Manifest; 2] {
-    let files = || {
-        spec.files
-            .iter()
-            .enumerate()
-            .map(|(index, (path, text))| (format!("file-{index}"), path, text))
-    };
     // The files have the values of the other parameters, and may be the user's key files.
     let variables = &options.settings.secret_variables;
     let mut data = parameters::values_of(variables, options);
-    data.extend(files().map(|(key, _, text)| (key, ByteString(text.clone().into()))));
+    let mut mounts = Vec::new();
+    for (index, (path, text)) in spec.files.iter().enumerate() {
+        let key = format!("file-{index}");
+        mounts.push(json!({ "name": "files", "mountPath": path, "subPath": key }));
+        data.insert(key, ByteString(text.clone().into()));
+    }
     // The command reads its secret parameters from the same variables as on the host.
     let mut env = parameters::refer_to(variables, NAME, "", options);
     env.push(json!({ "name": "HOME", "value": "/tmp" }));
-    let mounts: Value = files()
-        .map(|(key, path, _)| json!({ "name": "files", "mountPath": path, "subPath": key }))
-        .collect();
     let fields = json!({
         "name": NAME, "command": ["trialnet"], "args": spec.args, "workingDir": "/tmp", "volumeMounts": mounts,
         "env": env,

@@ -14,7 +14,8 @@ pub(crate) const PROBE: &str = "trialnet.dev/policy-probe";
 /// Builds the policy that lets the probe's pods connect only to each other, and only on one port.
 pub(crate) fn policy(options: &Options) -> Manifest {
     let pods = json!({ "matchLabels": options.select_pods(json!({ PROBE: "true" })) });
-    let (peers, ports) = (json!([{ "podSelector": pods }]), json!([{ "port": ALLOWED_PORT }]));
+    let peers = json!([{ "podSelector": pods }]);
+    let ports = json!([{ "port": ALLOWED_PORT }]);
     options.build::<NetworkPolicy>(json!({
         "metadata": meta("trialnet-probe", options),
         "spec": {
