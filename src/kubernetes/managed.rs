@@ -50,7 +50,6 @@ use crate::attach::AttachedNetwork;
 use crate::faults::control::ConnectionWatch;
 use crate::lifecycle::kube_nodes::check_outage_supported;
 use crate::lifecycle::rescue::{Rescue, RescuedPod};
-use crate::objects::images::ComponentImages;
 use crate::objects::relay::{self, ExposedCluster};
 use crate::objects::{self, Image, Manifest, ReservedKubeNodes, network_policy, observer};
 use crate::persistence::replaces_pods;
@@ -107,20 +106,21 @@ impl Kubernetes {
     }
 
     async fn environment(&self) -> Result<&Arc<Environment>, InfraError> {
-        let activity = match self.0.run.scope.is_shared() {
-            true => Activity::SharedNamespace(self.namespace()),
-            false => Activity::Run(self.namespace()),
+        let activity = if self.0.run.scope.is_shared() {
+            Activity::SharedNamespace(self.namespace())
+        } else {
+            Activity::Run(self.namespace())
         };
         self.0.run.environment(activity).await
     }
 
     async fn reserved_kube_nodes(&self, env: &Environment) -> Result<&ReservedKubeNodes, InfraError> {
-        let reserve = || {
-            env.options
-                .kube_node_demand
-                .reserve(&env.api, &env.options.settings.patches)
-        };
-        self.0.reserved_kube_nodes.get_or_try_init(reserve).await
+        let demand = &env.options.kube_node_demand;
+        let patches = &env.options.settings.patches;
+        self.0
+            .reserved_kube_nodes
+            .get_or_try_init(|| demand.reserve(&env.api, patches))
+            .await
     }
 
     /// Creates the `objects` of the nodes with these `specs`, and starts recording the progress of their pods.
@@ -186,7 +186,8 @@ impl Deployer for Kubernetes {
                 groups::reserve_services(env, &mut addresses).await?;
             }
             let mut blueprint = lock(&self.0.blueprint);
-            (blueprint.addresses, blueprint.links) = (addresses.clone(), links.to_vec());
+            blueprint.addresses = addresses.clone();
+            blueprint.links = links.to_vec();
             Ok(addresses)
         })
     }
@@ -226,7 +227,8 @@ impl Deployer for Kubernetes {
         blueprint.observer = Some(observer.clone());
         let inner = Arc::downgrade(&self.0);
         Ok(Arc::new(move || {
-            let target = (inner.upgrade())
+            let target = inner
+                .upgrade()
                 .and_then(|inner| Some((inner.run.pods()?.api.client().clone(), inner.run.scope.clone())));
             Box::pin(async move {
                 let (client, scope) = target.ok_or("the network is not deployed")?;
@@ -347,7 +349,8 @@ impl Deployer for Kubernetes {
 
     fn prepare_sent_step<'a>(&'a self, initial: &'a Plan, plan: &'a Plan) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
-            let (run, env) = (&self.0.run, self.environment().await?);
+            let run = &self.0.run;
+            let env = self.environment().await?;
             if env.omits_claims() && replaces_pods(plan) {
                 let message = "the step would replace a pod, and the nodes of this run keep their data in their pods";
                 let help = "start the network with `trialnet up`, or add an empty `[prepare]` to the scenario";
@@ -376,21 +379,18 @@ impl Deployer for Kubernetes {
         if let Some(wait) = wait {
             return wait;
         }
-        pods.watcher
-            .with_view(NamespaceView::describe_pending)
-            .unwrap_or_else(|| {
-                let connections = lock(&self.0.connections);
-                let pending: Vec<_> = connections
-                    .iter()
-                    .filter_map(ConnectionWatch::describe_pending)
-                    .collect();
-                match pending.is_empty() {
-                    true => {
-                        "all containers are running, but a node's process or a node agent has not started".to_owned()
-                    }
-                    false => pending.join(", "),
-                }
-            })
+        if let Some(pending) = pods.watcher.with_view(NamespaceView::describe_pending) {
+            return pending;
+        }
+        let connections = lock(&self.0.connections);
+        let pending: Vec<_> = connections
+            .iter()
+            .filter_map(ConnectionWatch::describe_pending)
+            .collect();
+        if pending.is_empty() {
+            return "all containers are running, but a node's process or a node agent has not started".to_owned();
+        }
+        pending.join(", ")
     }
 
     fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
@@ -433,16 +433,18 @@ impl Namespace for Kubernetes {
     ) -> BoxFuture<'a, Result<Vec<BTreeMap<String, ComponentImage>>, InfraError>> {
         Box::pin(async move {
             let (options, images) = self.environment().await?.object_options(&[], specs).await?;
-            let of_spec = |(spec, images): (&NodeSpec, ComponentImages)| {
-                let of_component = |component: &Component| {
-                    let own = images.get(&(spec.name.clone(), component.name.clone()));
+            let mut prepared = Vec::new();
+            for (spec, images) in specs.iter().zip(images) {
+                let mut by_component = BTreeMap::new();
+                for Component { name: component, .. } in &spec.components {
+                    let own = images.get(&(spec.name.clone(), component.clone()));
                     let Image { name, program, .. } = own.unwrap_or(&options.own_image).clone();
                     let program = program.unwrap_or_else(|| AGENT_PATH.to_owned());
-                    (component.name.clone(), ComponentImage { image: name, program })
-                };
-                spec.components.iter().map(of_component).collect()
-            };
-            Ok(specs.iter().zip(images).map(of_spec).collect())
+                    by_component.insert(component.clone(), ComponentImage { image: name, program });
+                }
+                prepared.push(by_component);
+            }
+            Ok(prepared)
         })
     }
 

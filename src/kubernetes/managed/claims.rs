@@ -92,7 +92,7 @@ async fn list(api: &Api, scope: &RunScope) -> Result<Vec<PersistentVolumeClaim>,
 }
 
 fn is_bound(claim: &PersistentVolumeClaim) -> bool {
-    (claim.status.iter()).any(|status| status.phase.as_deref() == Some("Bound"))
+    claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
 }
 
 #[cfg(test)]

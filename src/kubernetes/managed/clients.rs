@@ -109,33 +109,37 @@ impl ClusterClients {
         };
         let object: Service = serde_json::from_value(object).context(InfraCode::ObjectInvalid, name)?;
         let run = &self.deployment.options.run;
-        (self.pods.watcher).with_view(|view| check_destination(&object, run, view))?;
+        self.pods
+            .watcher
+            .with_view(|view| check_destination(&object, run, view))?;
         let ports = ServicePorts::new(service, object, &self.pods.addresses, Arc::clone(&self.client_pod));
-        Ok(Some(Arc::clone(
-            lock(&self.services).entry(key).or_insert(ports.into()),
-        )))
+        let ports = Arc::clone(lock(&self.services).entry(key).or_insert(ports.into()));
+        Ok(Some(ports))
     }
 
     /// Connects from the client pod to a port of a node, through the node's own Service.
     async fn probe_in_cluster(&self, node: &str, port: &str, timeout: Ms) -> Result<PortSample, InfraError> {
         let number = self.port_number(node, port)?;
         let name = self.pods.scope.name(node);
-        let failed = |code, reason| InfraError::new(code, format!("cannot probe {name}:{number}: {reason}"));
-        let round_trip = match self.client_pod.dial(&name, number, timeout).await {
-            Ok(Dialed::Connected(_, time)) => Some(time),
-            Ok(Dialed::TimedOut) => None,
-            // The node or kube-proxy may have refused it, and only the first passes the rules.
-            Ok(Dialed::Refused(reason)) => return Err(failed(InfraCode::Io, reason)),
-            Err(reason) => return Err(failed(InfraCode::PortForward, reason)),
-        };
         let from = ClientPlace::Cluster;
-        Ok(PortSample { from, round_trip })
+        let (code, reason) = match self.client_pod.dial(&name, number, timeout).await {
+            Ok(Dialed::Connected(_, time)) => {
+                let round_trip = Some(time);
+                return Ok(PortSample { from, round_trip });
+            }
+            Ok(Dialed::TimedOut) => return Ok(PortSample { from, round_trip: None }),
+            // The node or kube-proxy may have refused it, and only the first passes the rules.
+            Ok(Dialed::Refused(reason)) => (InfraCode::Io, reason),
+            Err(reason) => (InfraCode::PortForward, reason),
+        };
+        Err(InfraError::new(code, format!("cannot probe {name}:{number}: {reason}")))
     }
 
     fn port_number(&self, node: &str, port: &str) -> Result<u16, InfraError> {
-        let number = self.pods.addresses.nodes.get(node).and_then(|own| own.ports.get(port));
-        let unknown = || InfraError::new(InfraCode::Io, format!("{node} has no port {port}")).on_node(node);
-        number.copied().ok_or_else(unknown)
+        match self.pods.addresses.nodes.get(node).and_then(|own| own.ports.get(port)) {
+            Some(&number) => Ok(number),
+            None => Err(InfraError::new(InfraCode::Io, format!("{node} has no port {port}")).on_node(node)),
+        }
     }
 }
 
@@ -154,8 +158,10 @@ impl Clients for ClusterClients {
                 by_number.insert((node.clone(), self.port_number(node, port)?), *shape);
             }
             self.proxies.set(shapes)?;
-            let missing = || unsupported("inject a fault on a port without the node agents");
-            self.agents.get().ok_or_else(missing)?.set_ports(by_number).await
+            let Some(agents) = self.agents.get() else {
+                return Err(unsupported("inject a fault on a port without the node agents"));
+            };
+            agents.set_ports(by_number).await
         })
     }
 
@@ -185,11 +191,11 @@ impl Clients for ClusterClients {
                 self.wait_for_client_pod(&mut pending).await
             };
             let limit = plan.timeouts.start;
-            let started = tokio::time::timeout(limit.duration(), Box::pin(start)).await;
-            started.map_err(|_| {
+            let Ok(started) = tokio::time::timeout(limit.duration(), Box::pin(start)).await else {
                 let message = format!("{} was not ready within {limit}: {pending}", client::NAME);
-                InfraError::new(InfraCode::StartTimeout, message).with_help("raise `timeouts.start`")
-            })??;
+                return Err(InfraError::new(InfraCode::StartTimeout, message).with_help("raise `timeouts.start`"));
+            };
+            started?;
             // A step that is sent later sees its Service as it is then.
             if plan.sent_steps == 0 {
                 Box::pin(self.prepare_services(plan)).await?;
@@ -209,8 +215,8 @@ impl Clients for ClusterClients {
             let scope = &self.pods.scope;
             let all: Vec<Service> = self.pods.api.list(Some(&scope.namespace), &scope.selector()).await?;
             let names: Vec<String> = all.into_iter().filter_map(|known| known.metadata.name).collect();
-            let (name, names) = (&service.name, trialnet_model::list(&names, 10));
-            let message = format!("the namespace has no Service `{name}`, only {names}");
+            let names = trialnet_model::list(&names, 10);
+            let message = format!("the namespace has no Service `{}`, only {names}", service.name);
             Err(InfraError::new(InfraCode::ObjectMissing, message))
         })
     }

@@ -43,7 +43,9 @@ impl ClusterDisruptor {
         kube_node: &str,
         disruption: Option<KubeNodeDisruption>,
     ) -> Result<KubeNodeState, InfraError> {
-        let (api, namespace, cluster) = (&self.env.api, &self.env.own_namespace, &self.env.cluster);
+        let api = &self.env.api;
+        let namespace = &self.env.own_namespace;
+        let cluster = &self.env.cluster;
         match disruption {
             None => kube_nodes::verify_schedulable(api, kube_node).await,
             Some(KubeNodeDisruption::Fail(outage)) => kube_nodes::verify_outage(kube_node, &cluster.name, outage).await,
@@ -70,13 +72,12 @@ impl ClusterFaults for ClusterDisruptor {
         disruption: KubeNodeDisruption,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
-            let Environment {
-                api,
-                own_namespace: namespace,
-                ..
-            } = &*self.env;
+            let api = &self.env.api;
+            let namespace = &self.env.own_namespace;
             let pods = &self.network.pods;
-            let targets = (pods.watcher).with_view(|view| kube_nodes::target_kube_nodes(view, nodes))?;
+            let targets = pods
+                .watcher
+                .with_view(|view| kube_nodes::target_kube_nodes(view, nodes))?;
             self.env.ensure_own_namespace().await?;
             self.env.reaper.acquire_lease(self.env.options.fault_lease).await?;
             // Record the fault before injecting it, because a response may be lost.
@@ -93,7 +94,8 @@ impl ClusterFaults for ClusterDisruptor {
                     pods.deletions.expect_current(node);
                 }
                 let run = (namespace.as_str(), self.env.cluster.name.as_str());
-                let outages = (targets.iter())
+                let outages = targets
+                    .iter()
                     .map(|kube_node| kube_nodes::inject_outage(api, kube_node, run, &self.env.scope, outage));
                 return try_join_all(outages).await.map(drop);
             }
@@ -111,13 +113,10 @@ impl ClusterFaults for ClusterDisruptor {
 
     fn probe_kube_nodes<'a>(&'a self, fault: &'a str) -> BoxFuture<'a, Result<Vec<KubeNodeEvidence>, InfraError>> {
         Box::pin(async move {
-            let unknown = || {
-                InfraError::new(
-                    InfraCode::KubeNodeMissing,
-                    format!("the fault {fault} was not injected into any cluster node"),
-                )
+            let Some(entry) = lock(&self.faults).get(fault).cloned() else {
+                let message = format!("the fault {fault} was not injected into any cluster node");
+                return Err(InfraError::new(InfraCode::KubeNodeMissing, message));
             };
-            let entry = lock(&self.faults).get(fault).cloned().ok_or_else(unknown)?;
             let mut evidence = Vec::new();
             for name in entry.kube_nodes {
                 let state = self.verify(&name, entry.disruption).await?;
@@ -132,11 +131,8 @@ impl ClusterFaults for ClusterDisruptor {
             let Some(mut entry) = lock(&self.faults).get(fault).cloned() else {
                 return Ok(());
             };
-            let Environment {
-                api,
-                own_namespace: namespace,
-                ..
-            } = &*self.env;
+            let api = &self.env.api;
+            let namespace = &self.env.own_namespace;
             try_join_all(entry.kube_nodes.iter().map(|name| restore(api, name, namespace))).await?;
             let disruption = entry.disruption.take();
             if disruption == Some(KubeNodeDisruption::Fail(Outage::Pause)) {

@@ -37,18 +37,28 @@ pub(super) async fn reserve_services(env: &Environment, addresses: &mut Addresse
         return Ok(());
     }
     let services: Vec<v1::Service> = env.api.list(Some(&env.scope.namespace), NODE).await?;
-    let cluster_ip = |service: &v1::Service| service.spec.as_ref()?.cluster_ip.as_ref()?.parse().ok();
-    let ips: BTreeMap<NodeName, IpAddr> = (services.iter())
-        .filter_map(|service| Some((service.name_any(), cluster_ip(service)?)))
-        .collect();
+    let mut ips: BTreeMap<NodeName, IpAddr> = BTreeMap::new();
+    for service in &services {
+        if let Some(spec) = &service.spec
+            && let Some(text) = &spec.cluster_ip
+            && let Ok(ip) = text.parse()
+        {
+            ips.insert(service.name_any(), ip);
+        }
+    }
     for (name, node) in &mut addresses.nodes {
-        let direct = |(port, number): (&String, &u16)| Some((port.clone(), SocketAddr::new(*ips.get(name)?, *number)));
-        node.advertised = node.ports.iter().filter_map(direct).collect();
+        node.advertised.clear();
+        let Some(&ip) = ips.get(name) else { continue };
+        for (port, &number) in &node.ports {
+            node.advertised.insert(port.clone(), SocketAddr::new(ip, number));
+        }
     }
     for (link, address) in &mut addresses.links {
-        let missing = || InfraError::new(InfraCode::ObjectMissing, "the node's Service has no cluster IP");
-        let direct = addresses.nodes[&link.to].advertised.get(&link.port);
-        *address = *direct.ok_or_else(|| missing().on_node(&link.to))?;
+        let Some(direct) = addresses.nodes[&link.to].advertised.get(&link.port) else {
+            let error = InfraError::new(InfraCode::ObjectMissing, "the node's Service has no cluster IP");
+            return Err(error.on_node(&link.to));
+        };
+        *address = *direct;
     }
     Ok(())
 }
@@ -93,9 +103,7 @@ async fn label_pods(pods: Arc<RunPods>) {
     let mut watcher = pods.watcher.clone();
     let mut seen = BTreeSet::new();
     loop {
-        let lacks_label = |pod: &&Pod| pod.is_live() && pod.node.is_some() && pod.labels.get(NODE) != pod.node.as_ref();
-        let unlabeled: Vec<Pod> = watcher.with_view(|view| view.pods.values().filter(lacks_label).cloned().collect());
-        for pod in unlabeled {
+        for pod in watcher.with_view(find_unlabeled) {
             if let Some(node) = pod.node.clone()
                 && seen.insert(pod.uid.clone())
                 && !pod.has_persistent_volume
@@ -122,12 +130,23 @@ async fn label_pods(pods: Arc<RunPods>) {
     }
 }
 
+/// Returns the live pods of nodes that lack their node's label.
+fn find_unlabeled(view: &NamespaceView) -> Vec<Pod> {
+    let of_nodes = view.pods.values().filter(|pod| pod.is_live() && pod.node.is_some());
+    of_nodes
+        .filter(|pod| pod.labels.get(NODE) != pod.node.as_ref())
+        .cloned()
+        .collect()
+}
+
 /// Waits until the first replicas of each group have running pods. Fails early if a pod cannot run, if a group has too
 /// many pods, or if it gets none for a known cause.
 async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraError> {
-    let (mut watcher, begun) = (pods.watcher.clone(), Instant::now());
+    let mut watcher = pods.watcher.clone();
+    let begun = Instant::now();
     loop {
-        let (mut is_ready, mut waits) = (true, Vec::new());
+        let mut is_ready = true;
+        let mut waits = Vec::new();
         for (index, group) in env.options.settings.deployed.iter().enumerate() {
             let (found, error) = watcher.with_view(|view| {
                 let found: Vec<Pod> = view.pods_in(&view.groups[index]).cloned().collect();
@@ -144,8 +163,8 @@ async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraErr
             }
             if found.is_empty() && group.replicas > 0 && begun.elapsed() > env.api.limit().controller_delay() {
                 if let Some(cause) = watcher.with_view(explain_no_pods) {
-                    let (need, waited) = (describe_need(group), Ms::from(env.api.limit().controller_delay()));
-                    let message = format!("{need}, but has none after {waited}: {cause}");
+                    let waited = Ms::from(env.api.limit().controller_delay());
+                    let message = format!("{}, but has none after {waited}: {cause}", describe_need(group));
                     return Err(InfraError::new(InfraCode::AttachPods, message));
                 }
                 let wait = format!(
@@ -154,8 +173,10 @@ async fn wait_for_pods(env: &Environment, pods: &RunPods) -> Result<(), InfraErr
                 );
                 waits.push(env.api.waits().begin(wait));
             }
-            let is_running = |pod: &Pod| pod.is_running() && pod.labels.contains_key(NODE);
-            is_ready &= found.len() == group.replicas && found.iter().all(is_running);
+            is_ready &= found.len() == group.replicas;
+            is_ready &= found
+                .iter()
+                .all(|pod| pod.is_running() && pod.labels.contains_key(NODE));
         }
         if is_ready {
             return Ok(());
@@ -174,11 +195,10 @@ fn explain_no_pods(view: &NamespaceView) -> Option<String> {
     if let Some(event) = view.events.iter().rfind(|event| event.warning && event.kind != "Pod") {
         return Some(format!("{} {} reports: {}", event.kind, event.name, event.message));
     }
-    let is_unmatched = |pod: &&Pod| pod.is_live() && pod.node.is_none() && !pod.labels.contains_key(objects::RUN);
     let others: Vec<String> = view
         .pods
         .values()
-        .filter(is_unmatched)
+        .filter(|pod| pod.is_live() && pod.node.is_none() && !pod.labels.contains_key(objects::RUN))
         .map(|pod| pod.name.clone())
         .collect();
     (!others.is_empty()).then(|| format!("the selector does not match {}", trialnet_model::list(&others, 4)))
@@ -204,6 +224,8 @@ impl Objects for NamespaceObjects {
     }
 
     fn set_replacing(&self, nodes: &[NodeName], is_replacing: bool) {
-        (self.attached.iter()).for_each(|attached| attached.set_replacing(nodes, is_replacing));
+        if let Some(attached) = &self.attached {
+            attached.set_replacing(nodes, is_replacing);
+        }
     }
 }

@@ -76,11 +76,13 @@ impl Jobs {
     /// Describes an unfinished job whose pod has a failure, for the message of a start timeout.
     pub(super) fn describe_pending(&self) -> Option<String> {
         let running = lock(&self.running);
-        let mut failures = running
-            .iter()
-            .map(|(job, watcher)| (job, describe_last_failure(watcher)));
-        let (job, failure) = failures.find(|(_, failure)| !failure.is_empty())?;
-        Some(format!("the job {job} has not finished{failure}"))
+        for (job, watcher) in running.iter() {
+            let failure = describe_last_failure(watcher);
+            if !failure.is_empty() {
+                return Some(format!("the job {job} has not finished{failure}"));
+            }
+        }
+        None
     }
 
     /// Returns the options for a job's pod. On a binary's first use, loads its image and creates the namespace.
@@ -108,14 +110,8 @@ async fn wait_for_output(
     name: &str,
 ) -> Result<JobOutput, InfraError> {
     let progress = Progress::default();
-    let connect = || {
-        Box::pin(port_forward::connect(
-            env.api.client().clone(),
-            &env.scope.namespace,
-            name,
-            PORT,
-        ))
-    };
+    let client = env.api.client();
+    let connect = || Box::pin(port_forward::connect(client.clone(), &env.scope.namespace, name, PORT));
     tokio::select! {
         result = read_result(connect, &env.control_token, &progress) => {
             TaskOutput::finish_job(result, job, &env.options.run_dir.join("logs"))
@@ -193,9 +189,10 @@ async fn wait_for_failure(
             return env.explain(pod, error).await;
         }
         if Instant::now() >= deadline {
-            let late = match has_started {
-                true => format!("return its result within {start} (`timeouts.start`) after its own timeout"),
-                false => format!("start within {start} (`timeouts.start`)"),
+            let late = if has_started {
+                format!("return its result within {start} (`timeouts.start`) after its own timeout")
+            } else {
+                format!("start within {start} (`timeouts.start`)")
             };
             let state = match pod.as_ref().zip(container) {
                 Some((pod, container)) => format!("is {}, and its container {}", pod.phase, container.state),

@@ -25,8 +25,11 @@ impl Network {
     async fn set_proxies(&self, shapes: &[LinkShape]) -> Result<(), InfraError> {
         let mut requests = Vec::new();
         for supervisor in self.supervisors() {
-            let is_own = |shape: &&LinkShape| supervisor.dials(&shape.link);
-            let own = shapes.iter().filter(is_own).cloned().collect_vec();
+            let own = shapes
+                .iter()
+                .filter(|shape| supervisor.dials(&shape.link))
+                .cloned()
+                .collect_vec();
             if !own.is_empty() || !supervisor.control.shapes().is_empty() {
                 requests.push(supervisor.set(SupervisorRequest::Shape(own)));
             }
@@ -40,12 +43,14 @@ fn routes_to_relays(sockets: &BTreeMap<NodeName, Vec<Socket>>, relays: &BTreeMap
     let mut routes = Vec::new();
     for (from, own) in sockets {
         for socket in own {
-            routes.extend(relays.get(&socket.remote.ip()).map(|to| Bypass {
-                from: Some(from.clone()),
-                to: to.clone(),
-                transport: socket.transport,
-                address: socket.remote,
-            }));
+            if let Some(to) = relays.get(&socket.remote.ip()) {
+                routes.push(Bypass {
+                    from: Some(from.clone()),
+                    to: to.clone(),
+                    transport: socket.transport,
+                    address: socket.remote,
+                });
+            }
         }
     }
     routes
@@ -57,8 +62,11 @@ async fn probe_proxies(
     links: &[LinkId],
     options: LinkProbeOptions,
 ) -> Result<Vec<LinkEvidence>, InfraError> {
-    let is_own = |link: &&LinkId| supervisor.dials(link);
-    let links = links.iter().filter(is_own).cloned().collect_vec();
+    let links = links
+        .iter()
+        .filter(|link| supervisor.dials(link))
+        .cloned()
+        .collect_vec();
     if links.is_empty() {
         return Ok(Vec::new());
     }
@@ -84,11 +92,15 @@ impl Links for Network {
     ) -> BoxFuture<'a, Result<Vec<LinkEvidence>, InfraError>> {
         Box::pin(async move {
             if self.link_faults == LinkFaults::Packets {
-                let missing = || unsupported("probe links without the node agents");
-                let agents = self.agents.get().ok_or_else(missing)?;
+                let Some(agents) = self.agents.get() else {
+                    return Err(unsupported("probe links without the node agents"));
+                };
                 return agents.probe_links(links, &options).await;
             }
-            let probes = (self.supervisors().into_iter()).map(|one| probe_proxies(one, links, options.clone()));
+            let probes = self
+                .supervisors()
+                .into_iter()
+                .map(|one| probe_proxies(one, links, options.clone()));
             order_evidence(links, try_join_all(probes).await?.into_iter().flatten())
         })
     }
@@ -101,9 +113,9 @@ impl Links for Network {
         Box::pin(async move {
             // The pods of a deployed group and the relays have no supervisor.
             let needs_agents = self.link_faults == LinkFaults::Packets || !self.relays.is_empty();
-            match self.agents.get().filter(|_| needs_agents) {
-                Some(agents) => udp_probe::probe(agents, pairs, burst).await,
-                None => udp_probe::probe(self, pairs, burst).await,
+            match self.agents.get() {
+                Some(agents) if needs_agents => udp_probe::probe(agents, pairs, burst).await,
+                _ => udp_probe::probe(self, pairs, burst).await,
             }
         })
     }
@@ -119,7 +131,10 @@ impl Links for Network {
             for (supervisor, report) in running.into_iter().zip(reports) {
                 let Some(report) = report else { return Ok(None) };
                 proxied.extend(report.proxied);
-                (sockets.entry(supervisor.node.clone()).or_default()).extend(report.external);
+                sockets
+                    .entry(supervisor.node.clone())
+                    .or_default()
+                    .extend(report.external);
             }
             let mut bypasses = direct_routes(&sockets);
             bypasses.extend(routes_to_relays(&sockets, &self.relays));

@@ -32,10 +32,14 @@ async fn record_waits(pods: &RunPods, nodes: &[NodeName]) {
         waiting.retain(|node, recorded| {
             let reason = watcher.with_view(|view| describe_wait(view.pod_of(node)));
             if reason.as_ref() != Some(recorded) {
-                let (node, reason) = ((*node).clone(), reason.clone());
-                pods.record(Record::PodWaiting { node, reason });
+                pods.record(Record::PodWaiting {
+                    node: (*node).clone(),
+                    reason: reason.clone(),
+                });
             }
-            reason.map(|reason| *recorded = reason).is_some()
+            let Some(reason) = reason else { return false };
+            *recorded = reason;
+            true
         });
         if !waiting.is_empty() {
             watcher.changed().await;
@@ -53,44 +57,49 @@ fn describe_wait(pod: Option<&Pod>) -> Option<String> {
     if pod.is_running() {
         return None;
     }
-    let is_pending = |container: &&Container| match &container.state {
+    let pending = pod.containers.iter().find(|container| match &container.state {
         State::Running => container.init,
         State::Waiting { .. } => true,
         State::Terminated(ended) => !container.init || ended.code != 0,
+    });
+    let reason = match (&pod.unschedulable, &pod.host, pending) {
+        (Some((_, message)), None, _) if message.contains("unbound immediate PersistentVolumeClaims") => {
+            "waiting for a volume".to_owned()
+        }
+        (Some((_, message)), None, _) => format!("cannot be scheduled yet: {message}"),
+        (None, None, _) if pod.has_persistent_volume => "waiting for a volume and a cluster node".to_owned(),
+        (None, None, _) => "waiting for a cluster node".to_owned(),
+        (_, Some(_), Some(Container { name, init, state, .. })) => {
+            format!("{} {name} {state}", if *init { "init container" } else { "container" })
+        }
+        (_, Some(_), None) => "waiting for the kubelet".to_owned(),
     };
-    Some(
-        match (&pod.unschedulable, &pod.host, pod.containers.iter().find(is_pending)) {
-            (Some((_, message)), None, _) if message.contains("unbound immediate PersistentVolumeClaims") => {
-                "waiting for a volume".to_owned()
-            }
-            (Some((_, message)), None, _) => format!("cannot be scheduled yet: {message}"),
-            (None, None, _) if pod.has_persistent_volume => "waiting for a volume and a cluster node".to_owned(),
-            (None, None, _) => "waiting for a cluster node".to_owned(),
-            (_, Some(_), Some(Container { name, init, state, .. })) => {
-                format!("{} {name} {state}", if *init { "init container" } else { "container" })
-            }
-            (_, Some(_), None) => "waiting for the kubelet".to_owned(),
-        },
-    )
+    Some(reason)
 }
 
 /// Records when the pods of `nodes` exist, have their volumes, and are scheduled.
 async fn record_milestones(pods: &RunPods, nodes: &[NodeName], has_volumes: bool) {
     wait_for_pods(pods, nodes, |_| true).await;
     pods.record(Record::Milestone(Milestone::PodsCreated));
-    let scheduled = || wait_for_pods(pods, nodes, |pod| pod.host.is_some());
-    let needs_volume = |pod: &Pod| pod.has_persistent_volume;
-    if !has_volumes && pods.watcher.with_view(|view| view.pods.values().any(needs_volume)) {
+    if !has_volumes
+        && pods
+            .watcher
+            .with_view(|view| view.pods.values().any(|pod| pod.has_persistent_volume))
+    {
         let api = pods.api.in_background();
         // The scheduler binds a pod only after its volumes.
         tokio::select! {
             () = claims::wait_until_bound(&api, &pods.scope) => {}
-            () = scheduled() => {}
+            () = wait_until_scheduled(pods, nodes) => {}
         }
         pods.record(Record::Milestone(Milestone::VolumesBound));
     }
-    scheduled().await;
+    wait_until_scheduled(pods, nodes).await;
     pods.record(Record::Milestone(Milestone::PodsScheduled));
+}
+
+async fn wait_until_scheduled(pods: &RunPods, nodes: &[NodeName]) {
+    wait_for_pods(pods, nodes, |pod| pod.host.is_some()).await;
 }
 
 async fn wait_for_pods(pods: &RunPods, nodes: &[NodeName], holds: fn(&Pod) -> bool) {

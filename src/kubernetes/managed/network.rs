@@ -98,10 +98,17 @@ impl Node {
 
     /// Starts the components that are down. Fails if all of them are already running.
     pub(super) async fn start(&self) -> Result<(), InfraError> {
-        let starts = (self.supervisors.iter()).map(|one| one.request::<()>(SupervisorRequest::Start));
-        let (started, errors): (Vec<()>, Vec<_>) = join_all(starts).await.into_iter().partition_result();
-        let is_fatal = |error: &InfraError| started.is_empty() || error.code() != InfraCode::NodeRunning;
-        errors.into_iter().find(is_fatal).map_or(Ok(()), Err)
+        let starts = self
+            .supervisors
+            .iter()
+            .map(|one| one.request::<()>(SupervisorRequest::Start));
+        let (started, errors): (Vec<()>, Vec<InfraError>) = join_all(starts).await.into_iter().partition_result();
+        for error in errors {
+            if started.is_empty() || error.code() != InfraCode::NodeRunning {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Sends a stop, kill or crash `request` to the supervisor of `component`, or of every component if that is `None`.
@@ -156,9 +163,20 @@ impl Node {
         remove: impl Future<Output = Result<(), InfraError>>,
     ) -> Result<(), InfraError> {
         self.expect_restart();
-        let expect = |is_expected| (self.supervisors.iter()).for_each(|one| one.control.expect_deletion(is_expected));
-        expect(true);
-        remove.await.inspect_err(|_| expect(false))
+        self.set_deletion_expected(true);
+        remove.await.inspect_err(|_| self.set_deletion_expected(false))
+    }
+
+    fn set_deletion_expected(&self, is_expected: bool) {
+        for supervisor in &self.supervisors {
+            supervisor.control.expect_deletion(is_expected);
+        }
+    }
+
+    /// Returns the identity of a supervisor's container if it is running and connected, and no step is restarting it.
+    fn steady_container(&self, supervisor: &Supervisor) -> Option<ContainerIdentity> {
+        let (identity, is_running) = supervisor.container()?;
+        (is_running && supervisor.control.status().connected && !self.is_restarting()).then_some(identity)
     }
 
     /// Adds up the usage of the node's running components; `None` if none runs, or a supervisor does not respond.
@@ -175,11 +193,10 @@ impl Node {
     /// restarting, because the latency is meaningless then.
     async fn renew(&self, supervisor: &Supervisor, pods: &RunPods) -> Option<Instant> {
         let control = &supervisor.control;
-        let is_up = || control.status().connected && !self.is_restarting();
         if !control.status().connected {
             return None;
         }
-        let before = supervisor.container().filter(|(_, is_running)| *is_running && is_up());
+        let before = self.steady_container(supervisor);
         if let Ok(Some(wait)) = control.request_within(SupervisorRequest::Renew, RENEW_TIMEOUT).await {
             let node = self.spec.name.clone();
             pods.record(Record::CpuWait {
@@ -188,22 +205,30 @@ impl Node {
                 wait,
             });
         }
-        (before.is_some() && before == supervisor.container() && is_up()).then(Instant::now)
+        let is_same = supervisor.container() == Some((before?, true));
+        if !is_same || !control.status().connected || self.is_restarting() {
+            return None;
+        }
+        Some(Instant::now())
     }
 }
 
 impl Network {
     /// Opens the connections to the nodes' supervisors. Their pods need not exist yet.
     pub(super) fn connect(pods: Arc<RunPods>, specs: &[NodeSpec], token: &str, link_faults: LinkFaults) -> Self {
-        let node = |spec: &NodeSpec| Node {
-            spec: spec.clone(),
-            supervisors: Supervisor::open_all(&pods, spec, token),
-            replacements: AtomicU32::new(0),
-            terminated: Mutex::default(),
-            uploader: Mutex::default(),
-        };
+        let mut nodes = BTreeMap::new();
+        for spec in specs {
+            let node = Node {
+                spec: spec.clone(),
+                supervisors: Supervisor::open_all(&pods, spec, token),
+                replacements: AtomicU32::new(0),
+                terminated: Mutex::default(),
+                uploader: Mutex::default(),
+            };
+            nodes.insert(spec.name.clone(), node);
+        }
         Self {
-            nodes: specs.iter().map(|spec| (spec.name.clone(), node(spec))).collect(),
+            nodes,
             pods,
             link_faults,
             agents: LazyAgents::default(),
@@ -262,7 +287,8 @@ impl Network {
             ready = Box::pin(ready) => ready?,
             (_, error) = network.wait_for_pod_error(env, &none) => return Err(error),
         }
-        let (watched, env) = (Arc::clone(&network), Arc::clone(env));
+        let watched = Arc::clone(&network);
+        let env = Arc::clone(env);
         network.pods.spawn(async move {
             let api = env.api.in_background();
             // The objects are dumped now, in case the final dump is not possible.
@@ -290,8 +316,9 @@ impl Network {
     }
 
     pub(super) fn node(&self, name: &str) -> Result<&Node, InfraError> {
-        let unknown = || InfraError::new(InfraCode::Io, format!("the network has no node {name}")).on_node(name);
-        self.nodes.get(name).ok_or_else(unknown)
+        self.nodes
+            .get(name)
+            .ok_or_else(|| InfraError::new(InfraCode::Io, format!("the network has no node {name}")).on_node(name))
     }
 
     pub(super) fn supervisors(&self) -> Vec<&Supervisor> {
@@ -312,7 +339,9 @@ impl Network {
         loop {
             let undisturbed = self.nodes.iter().filter(|(_, node)| !node.is_restarting());
             let mut names = undisturbed.map(|(name, _)| name.as_str()).collect_vec();
-            names.extend(self.has_observer.then_some(observer::NAME));
+            if self.has_observer {
+                names.push(observer::NAME);
+            }
             names.retain(|name| !known.contains(*name));
             for name in names {
                 if let Some(error) = self.pod_error(env, name).await {
@@ -334,7 +363,8 @@ impl Network {
     }
 
     async fn remove(&self, name: &str, how: Removal) -> Result<(), InfraError> {
-        let (node, pod) = (self.node(name)?, self.pods.require_pod(name)?);
+        let node = self.node(name)?;
+        let pod = self.pods.require_pod(name)?;
         let removed = node.expect_deletion(self.pods.remove(&pod, how)).await;
         removed.inspect_err(|_| node.cancel_restart())
     }
@@ -357,22 +387,24 @@ impl Network {
         let sent_at = Instant::now();
         let mut renewals = Vec::new();
         for node in self.nodes.values() {
-            renewals.extend(
-                node.supervisors
-                    .iter()
-                    .map(|supervisor| node.renew(supervisor, &self.pods)),
-            );
+            for supervisor in &node.supervisors {
+                renewals.push(node.renew(supervisor, &self.pods));
+            }
         }
         let last = join_all(renewals).await.into_iter().flatten().max().unwrap_or(sent_at);
         let mut pending_since = lock(&self.renewal_pending_since);
-        let since = pending_since
-            .filter(|_| last - sent_at > SLOW_RENEWAL)
-            .unwrap_or(sent_at);
+        let since = match *pending_since {
+            // A slow response continues the delay of the requests that timed out.
+            Some(since) if last - sent_at > SLOW_RENEWAL => since,
+            _ => sent_at,
+        };
         *pending_since = (last - sent_at >= RENEW_TIMEOUT).then_some(since);
         // An in-cluster observer does not poll over this path.
         if last - since > SLOW_RENEWAL && self.observe == ObserveFrom::Host {
-            let (by, interval) = (Ms::from(last - since), Ms::from(RENEW_TIMEOUT));
-            self.pods.record(Record::PollDelay { by, interval });
+            self.pods.record(Record::PollDelay {
+                by: Ms::from(last - since),
+                interval: Ms::from(RENEW_TIMEOUT),
+            });
         }
     }
 }
@@ -408,11 +440,8 @@ impl Nodes for Network {
         Box::pin(async move {
             let mut checksums = BTreeSet::new();
             for supervisor in &self.node(node)?.supervisors {
-                checksums.extend(
-                    supervisor
-                        .request::<Vec<String>>(SupervisorRequest::Executables)
-                        .await?,
-                );
+                let own: Vec<String> = supervisor.request(SupervisorRequest::Executables).await?;
+                checksums.extend(own);
             }
             let originals = trialnet_tasks::spawn_blocking(|| crate::image::checksums::of_originals(checksums)).await;
             originals.map_err(|error| InfraError::new(InfraCode::Internal, error.to_string()))
@@ -421,11 +450,10 @@ impl Nodes for Network {
 
     fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
         // The supervisor in the port's own container runs whenever the port can be open.
-        let listens = |component: &Component| component.ports.iter().any(|own| own == port);
-        let owner = self
-            .nodes
-            .get(node)
-            .and_then(|node| node.spec.components.iter().position(listens));
+        let components = self.nodes.get(node).map_or(&[][..], |node| &node.spec.components);
+        let owner = components
+            .iter()
+            .position(|Component { ports, .. }| ports.iter().any(|own| own == port));
         self.pods.endpoint(node, port, owner.map(tunnel_port))
     }
 
@@ -488,8 +516,12 @@ impl Nodes for Network {
             if let Some(agents) = self.agents.get() {
                 agents.request_renewal();
             }
-            let reaper = join_all((self.deployment.iter()).map(|own| own.env.reaper.renew_lease(RENEW_TIMEOUT)));
-            tokio::join!(reaper, self.renew_supervisors());
+            let renew_reaper = async {
+                if let Some(deployment) = &self.deployment {
+                    deployment.env.reaper.renew_lease(RENEW_TIMEOUT).await;
+                }
+            };
+            tokio::join!(renew_reaper, self.renew_supervisors());
             Ok(())
         })
     }

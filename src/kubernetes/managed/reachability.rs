@@ -33,8 +33,9 @@ impl Network {
         let limit = env.options.limit();
         let deadline = Instant::now() + limit.controller_delay().min(limit.duration() / 2);
         let _wait = env.api.waits().begin("testing that the pods can connect to each other");
-        let is_started = |name| self.node(name).is_ok_and(|node| node.spec.started);
-        let own = (links.iter()).filter(|link| self.node(&link.from).is_ok() && is_started(&link.to));
+        let own = links
+            .iter()
+            .filter(|link| self.node(&link.from).is_ok() && self.node(&link.to).is_ok_and(|to| to.spec.started));
         let mut pending = sample(&own.unique_by(|link| (&link.from, &link.to)).collect_vec());
         loop {
             let blocked = self.find_blocked(&pending).await;
@@ -57,24 +58,21 @@ impl Network {
             Some((node, SocketAddr::new(ip, ports.connections)))
         }));
         let listeners: BTreeMap<_, _> = listening.await.into_iter().flatten().collect();
-        let with_peer = |&link: &&'a LinkId| {
-            let addresses = self.pods.addresses.nodes.get(&link.to)?;
-            let peer = Peer {
-                listener: *listeners.get(&link.to)?,
-                host: addresses.host.clone(),
-                port: *addresses.ports.get(&link.port)?,
-            };
-            Some((&link.from, (link, peer)))
-        };
-        let by_dialer = links.iter().filter_map(with_peer).into_group_map();
+        let mut by_dialer: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for &link in links {
+            if let Some(&listener) = listeners.get(&link.to)
+                && let Some(addresses) = self.pods.addresses.nodes.get(&link.to)
+                && let Some(&port) = addresses.ports.get(&link.port)
+            {
+                let host = addresses.host.clone();
+                let peer = Peer { listener, host, port };
+                by_dialer.entry(&link.from).or_default().push((link, peer));
+            }
+        }
         let results = join_all(by_dialer.into_iter().map(|(from, own)| async move {
             let (links, peers): (Vec<_>, Vec<_>) = own.into_iter().unzip();
-            let request = self
-                .node(from)
-                .ok()?
-                .first()
-                .request(SupervisorRequest::TestPeers(peers));
-            let causes: Vec<Option<String>> = request.await.ok()?;
+            let supervisor = self.node(from).ok()?.first();
+            let causes: Vec<Option<String>> = supervisor.request(SupervisorRequest::TestPeers(peers)).await.ok()?;
             Some(links.into_iter().zip(causes))
         }));
         let results = results.await.into_iter().flatten().flatten();
@@ -87,13 +85,19 @@ impl Network {
 
 /// Returns the first [`PEERS_PER_NODE`] links from each node and to each node.
 fn sample<'a>(links: &[&'a LinkId]) -> Vec<&'a LinkId> {
-    let (mut outgoing, mut incoming) = (BTreeMap::new(), BTreeMap::new());
-    let is_early = |link: &&'a LinkId| {
-        let from = *outgoing.entry(&link.from).and_modify(|count| *count += 1).or_insert(1);
-        let to = *incoming.entry(&link.to).and_modify(|count| *count += 1).or_insert(1);
-        from.min(to) <= PEERS_PER_NODE
-    };
-    links.iter().copied().filter(is_early).collect()
+    let mut outgoing = BTreeMap::new();
+    let mut incoming = BTreeMap::new();
+    let mut sampled = Vec::new();
+    for &link in links {
+        let from = outgoing.entry(&link.from).or_insert(0);
+        let to = incoming.entry(&link.to).or_insert(0);
+        if *from < PEERS_PER_NODE || *to < PEERS_PER_NODE {
+            sampled.push(link);
+        }
+        *from += 1;
+        *to += 1;
+    }
+    sampled
 }
 
 fn unreachable_error(env: &Environment, link: &LinkId, cause: &str) -> InfraError {

@@ -53,10 +53,15 @@ pub(super) async fn expose(
         nodes.insert(node.clone(), routes);
     }
     let monitor = create_node_ports(&env.api, &relay::monitor_service(&options), ip).await?;
-    let missing = || InfraError::new(InfraCode::ClusterLink, "the monitor's Service has no port");
+    let Some(&monitor) = monitor.get(&monitor::PORT) else {
+        return Err(InfraError::new(
+            InfraCode::ClusterLink,
+            "the monitor's Service has no port",
+        ));
+    };
     Ok(ExposedCluster {
         context: env.cluster.context.clone(),
-        monitor: *monitor.get(&monitor::PORT).ok_or_else(missing)?,
+        monitor,
         nodes,
     })
 }
@@ -67,11 +72,9 @@ async fn create_node_ports(api: &Api, service: &Manifest, ip: IpAddr) -> Result<
     let mut routes = BTreeMap::new();
     // Kubernetes assigns the same NodePort to the TCP and the UDP port with one number.
     for port in created["spec"]["ports"].as_array().into_iter().flatten() {
-        let read = |field: &str| {
-            serde_json::from_value(port[field].clone())
-                .context(InfraCode::ClusterLink, "the cluster assigned no NodePort")
-        };
-        routes.insert(read("port")?, SocketAddr::new(ip, read("nodePort")?));
+        let (number, node_port) = serde_json::from_value(serde_json::json!([port["port"], port["nodePort"]]))
+            .context(InfraCode::ClusterLink, "the cluster assigned no NodePort")?;
+        routes.insert(number, SocketAddr::new(ip, node_port));
     }
     Ok(routes)
 }
@@ -85,15 +88,18 @@ async fn find_external_ip(api: &Api, reserved: &[String]) -> Result<IpAddr, Infr
         .filter_map(|node| node.status?.addresses)
         .flatten()
         .collect();
-    let find = |kind: &str| {
+    for kind in ["ExternalIP", "InternalIP"] {
         let of_kind = addresses.iter().filter(|address| address.type_ == kind);
+        let ips = of_kind.filter_map(|address| address.address.parse().ok());
         // The relays listen on IPv4, so their pods have such an address.
-        of_kind
-            .filter_map(|address| address.address.parse().ok())
-            .min_by_key(IpAddr::is_ipv6)
-    };
-    let found = find("ExternalIP").or_else(|| find("InternalIP"));
-    found.ok_or_else(|| InfraError::new(InfraCode::ClusterLink, "no cluster node has an IP address"))
+        if let Some(ip) = ips.min_by_key(IpAddr::is_ipv6) {
+            return Ok(ip);
+        }
+    }
+    Err(InfraError::new(
+        InfraCode::ClusterLink,
+        "no cluster node has an IP address",
+    ))
 }
 
 /// Creates the Service of each node in the `remote` clusters, which selects its relay. Returns the nodes by cluster IP.
@@ -113,10 +119,8 @@ pub(super) async fn create_services(
         };
         let created = pods.api.apply_one(&service).await?;
         let ip = serde_json::from_value(created["spec"]["clusterIP"].clone());
-        nodes.insert(
-            ip.context(InfraCode::ClusterLink, "a relay's Service has no cluster IP")?,
-            node.clone(),
-        );
+        let ip = ip.context(InfraCode::ClusterLink, "a relay's Service has no cluster IP")?;
+        nodes.insert(ip, node.clone());
     }
     Ok(nodes)
 }
@@ -177,14 +181,16 @@ pub(super) async fn check_connection(
         Ok(Some(status)) => status != monitor::CONNECTED,
         // The monitor may have just exited. A failure of the port-forward alone says nothing about the route.
         Ok(None) | Err(_) => {
-            let exited = |view: &NamespaceView| find_exited(view).ok_or("the monitor runs");
-            pods.watcher.wait_until(EXIT_REPORT_TIMEOUT, exited).await.is_ok()
+            let exit = pods
+                .watcher
+                .wait_until(EXIT_REPORT_TIMEOUT, |view| find_exited(view).ok_or("the monitor runs"));
+            exit.await.is_ok()
         }
     };
-    match is_lost {
-        true => Err(connection_lost(&describe_route(env, remote), None)),
-        false => Ok(()),
+    if is_lost {
+        return Err(connection_lost(&describe_route(env, remote), None));
     }
+    Ok(())
 }
 
 fn describe_route(env: &Environment, remote: &[ExposedCluster]) -> String {
@@ -207,13 +213,8 @@ fn connection_lost(route: &str, relay: Option<NodeName>) -> InfraError {
 /// Returns the byte that [`monitor::PORT`] sends; `None` if the monitor does not respond.
 async fn read_monitor_status(pods: &RunPods) -> Option<u8> {
     let client = pods.api.client().clone();
-    let connection = port_forward::connect(
-        client,
-        &pods.scope.namespace,
-        &pods.scope.pod_name(MONITOR),
-        monitor::PORT,
-    )
-    .await;
+    let pod = pods.scope.pod_name(MONITOR);
+    let connection = port_forward::connect(client, &pods.scope.namespace, &pod, monitor::PORT).await;
     connection.ok()?.read_u8().await.ok()
 }
 
@@ -229,14 +230,10 @@ async fn report_first_exit(pods: Arc<RunPods>, route: String) {
 
 /// Returns the pod of a relay or of the monitor whose container has exited. Deleted pods are reported elsewhere.
 fn find_exited(view: &NamespaceView) -> Option<Pod> {
-    let has_exited = |pod: &&Pod| {
-        pod.containers
-            .iter()
-            .any(|container| container.last_termination().is_some())
-    };
-    view.pods
-        .values()
-        .filter(|pod| pod.is_relay() && !pod.deleting)
-        .find(has_exited)
-        .cloned()
+    for pod in view.pods.values().filter(|pod| pod.is_relay() && !pod.deleting) {
+        if pod.containers.iter().any(|one| one.last_termination().is_some()) {
+            return Some(pod.clone());
+        }
+    }
+    None
 }

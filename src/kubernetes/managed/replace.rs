@@ -48,6 +48,15 @@ pub(super) struct Deployment {
     pub(super) replacements: Mutex<Vec<(NodeSpec, ComponentImages)>>,
 }
 
+impl Deployment {
+    /// Returns the images that were prepared for the binaries of `spec`.
+    fn find_images(&self, spec: &NodeSpec) -> Option<ComponentImages> {
+        let replacements = lock(&self.replacements);
+        let (_, images) = replacements.iter().find(|(known, _)| has_same_binaries(known, spec))?;
+        Some(images.clone())
+    }
+}
+
 impl Network {
     /// Replaces a node, or only its `component`, with `spec`, and waits up to the start timeout until the new processes
     /// have started. Fails early if the pod cannot run.
@@ -61,14 +70,12 @@ impl Network {
         if !spec.components.iter().map(|one| &one.name).eq(&node.component_names()) {
             return Err(not_replaced(name, "the new version has different components"));
         }
-        let declared = self.deployment.as_ref().and_then(|deployment| {
-            let replacements = lock(&deployment.replacements);
-            let (_, images) = replacements.iter().find(|(known, _)| has_same_binaries(known, spec))?;
-            Some((deployment, images.clone()))
-        });
-        let (deployment, images) =
-            declared.ok_or_else(|| not_replaced(name, "no image was prepared for its new binary"))?;
-        let (env, links, mut options) = (&deployment.env, &deployment.links, deployment.options.clone());
+        let images = self.deployment.as_ref().and_then(|own| own.find_images(spec));
+        let (Some(deployment), Some(images)) = (&self.deployment, images) else {
+            return Err(not_replaced(name, "no image was prepared for its new binary"));
+        };
+        let Deployment { env, links, .. } = &**deployment;
+        let mut options = deployment.options.clone();
         options.images.extend(images);
         // The new pod's binary may dial before its supervisor receives the link faults, so they go into its spec.
         options.shapes = node.supervisors.iter().flat_map(|one| one.control.shapes()).collect();
@@ -98,8 +105,10 @@ impl Network {
             let started = supervisor
                 .control
                 .wait_until(move |status| status.ever_connected && status.generation > before);
-            let late = |_| timed_out(env, name, "the node's processes have not started in the new pod");
-            tokio::time::timeout_at(deadline, started).await.map_err(late)?;
+            if tokio::time::timeout_at(deadline, started).await.is_err() {
+                let state = "the node's processes have not started in the new pod";
+                return Err(timed_out(env, name, state));
+            }
         }
         Ok(())
     }
@@ -113,23 +122,23 @@ impl Network {
         objects: &[Manifest],
         deadline: Instant,
     ) -> Result<(), InfraError> {
-        let (name, supervisor) = (&node.spec.name, node.supervisor(component)?);
+        let name = &node.spec.name;
+        let supervisor = node.supervisor(component)?;
         let pod_name = env.scope.pod_name(name);
-        let find_image = |pod_spec: &Value| {
-            let mut containers = pod_spec["containers"].as_array()?.iter();
-            Some(containers.find(|container| container["name"] == component)?["image"].clone())
-        };
-        let image = (objects.iter()).find_map(|object| find_image(&object.value["spec"]["template"]["spec"]));
+        let image = objects
+            .iter()
+            .find_map(|object| find_image(&object.value["spec"]["template"]["spec"], component));
         let (Some(mut spec), Some(image)) = (objects::find_supervisor_spec(objects, component), image) else {
             return Err(unknown_component(name, component));
         };
         let pod: Option<v1::Pod> = env.api.get(Some(&env.scope.namespace), &pod_name).await?;
-        insert_missing_secrets(&mut spec.env, &json!(pod)["spec"], component);
+        let pod = json!(pod);
+        insert_missing_secrets(&mut spec.env, &pod["spec"], component);
         let before = supervisor.control.status().generation;
         let redefine = SupervisorRequest::Redefine(Box::new(spec));
         supervisor.request::<()>(redefine).await?;
         node.expect_restart();
-        if find_image(&json!(pod)["spec"]).as_ref() == Some(&image) {
+        if find_image(&pod["spec"], component) == Some(image) {
             supervisor.request::<()>(SupervisorRequest::Crash).await?;
         } else {
             // The kubelet restarts a container whose image has changed.
@@ -140,8 +149,9 @@ impl Network {
         let mut watcher = self.pods.watcher.clone();
         while supervisor.control.status().generation <= before {
             // The old container's exit is not an error.
-            let error = self.pod_error(env, name).await;
-            if let Some(error) = error.filter(|error| CANNOT_START.contains(&error.code())) {
+            if let Some(error) = self.pod_error(env, name).await
+                && CANNOT_START.contains(&error.code())
+            {
                 return Err(error);
             }
             if Instant::now() > deadline {
@@ -164,17 +174,20 @@ impl Network {
         deadline: Instant,
     ) -> Result<(), InfraError> {
         let mut watcher = self.pods.watcher.clone();
-        let is_old = |pod: &Pod| pod.revision.as_deref() != Some(revision);
         loop {
             // The controller may have created another old pod just before it saw the update.
-            if let Some(pod) = watcher.pod_of(node).filter(|pod| is_old(pod) && !pod.deleting) {
-                match env.api.remove_pod(&pod, Removal::Delete { grace: None }).await {
-                    Err(failure) if failure.cause != Cause::Conflict => return Err(failure.into()),
-                    _ => {}
-                }
+            if let Some(pod) = watcher.pod_of(node)
+                && !has_revision(&pod, revision)
+                && !pod.deleting
+                && let Err(failure) = env.api.remove_pod(&pod, Removal::Delete { grace: None }).await
+                && failure.cause != Cause::Conflict
+            {
+                return Err(failure.into());
             }
             let state = match watcher.pod_of(node) {
-                Some(pod) if is_old(&pod) => format!("its pod {} still runs the old revision", pod.name),
+                Some(pod) if !has_revision(&pod, revision) => {
+                    format!("its pod {} still runs the old revision", pod.name)
+                }
                 Some(pod) if pod.is_running() => return Ok(()),
                 new => match (self.pod_error(env, node).await, new) {
                     (Some(error), _) => return Err(error),
@@ -191,6 +204,21 @@ impl Network {
     }
 }
 
+fn has_revision(pod: &Pod, revision: &str) -> bool {
+    pod.revision.as_deref() == Some(revision)
+}
+
+fn find_container<'a>(pod_spec: &'a Value, name: &str) -> Option<&'a Value> {
+    pod_spec["containers"]
+        .as_array()?
+        .iter()
+        .find(|one| one["name"] == name)
+}
+
+fn find_image<'a>(pod_spec: &'a Value, container: &str) -> Option<&'a Value> {
+    Some(&find_container(pod_spec, container)?["image"])
+}
+
 /// Waits until the StatefulSet controller has seen the update of a node's StatefulSet, and returns the new revision.
 async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> Result<String, InfraError> {
     loop {
@@ -198,38 +226,32 @@ async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> 
             .api
             .list(Some(&env.scope.namespace), &format!("{NODE}={node}"))
             .await?;
-        let revision = sets
-            .into_iter()
-            .filter(|set| set.name_any() == env.scope.name(node))
-            .find_map(|set| {
-                let status = set.status?;
-                let is_current = status.observed_generation >= set.metadata.generation;
-                status.update_revision.filter(|_| is_current)
-            });
-        match revision {
-            Some(revision) => return Ok(revision),
-            None if Instant::now() > deadline => {
-                return Err(timed_out(
-                    env,
-                    node,
-                    "Kubernetes has not processed the updated StatefulSet",
-                ));
+        for set in sets {
+            if set.name_any() == env.scope.name(node)
+                && let Some(status) = set.status
+                && status.observed_generation >= set.metadata.generation
+                && let Some(revision) = status.update_revision
+            {
+                return Ok(revision);
             }
-            None => tokio::time::sleep(POLL_INTERVAL).await,
         }
+        if Instant::now() > deadline {
+            let state = "Kubernetes has not processed the updated StatefulSet";
+            return Err(timed_out(env, node, state));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Inserts the secret parameters into `env` that the running `container` of a pod lacks. Its variables cannot change.
 fn insert_missing_secrets(env: &mut BTreeMap<String, String>, pod_spec: &Value, container: &str) {
-    let mut containers = pod_spec["containers"].as_array().into_iter().flatten();
-    let given = containers.find_map(|one| one["env"].as_array().filter(|_| one["name"] == container));
-    let is_given = |variable: &str| {
-        let name = format!("{}{variable}", secrets::POD_PREFIX);
-        given.into_iter().flatten().any(|entry| entry["name"] == name)
-    };
+    let entries = find_container(pod_spec, container).and_then(|one| one["env"].as_array());
+    let names = entries.into_iter().flatten().filter_map(|entry| entry["name"].as_str());
+    let given: Vec<_> = names
+        .filter_map(|name| name.strip_prefix(secrets::POD_PREFIX))
+        .collect();
     for value in env.values_mut() {
-        if !secrets::referenced_variables(value).all(is_given) {
+        if !secrets::referenced_variables(value).all(|variable| given.contains(&variable)) {
             *value = secrets::insert_variables(value);
         }
     }

@@ -16,7 +16,7 @@ use trialnet_model::record::process::{ComponentState, ContainerIdentity, Executi
 use trialnet_rpc::endpoint::ByteStream;
 
 use crate::api::port_forward;
-use crate::api::watch::{NamespaceView, PodWatcher};
+use crate::api::watch::PodWatcher;
 use crate::faults::REQUEST_TIMEOUT;
 use crate::faults::control::{BeforeExit, Connect, ContainerExit, Control, LastExit, Peer, Unresponsive};
 use crate::objects;
@@ -41,13 +41,15 @@ impl Supervisor {
     /// Starts connecting to the supervisors of all of a node's containers.
     pub(super) fn open_all(pods: &RunPods, spec: &NodeSpec, token: &str) -> Vec<Self> {
         let unresponsive = Unresponsive::default();
-        let open = |index| Self::open(pods, spec, index, token, Arc::clone(&unresponsive));
-        (0..spec.components.len()).map(open).collect()
+        (0..spec.components.len())
+            .map(|index| Self::open(pods, spec, index, token, Arc::clone(&unresponsive)))
+            .collect()
     }
 
     /// Starts connecting to the supervisor (PID 1) of the container that runs `spec.components[index]`.
     fn open(pods: &RunPods, spec: &NodeSpec, index: usize, token: &str, unresponsive: Unresponsive) -> Self {
-        let (node, component) = (spec.name.clone(), spec.components[index].clone());
+        let node = spec.name.clone();
+        let component = spec.components[index].clone();
         let peer = Peer {
             node: node.clone(),
             component: component.name.clone(),
@@ -70,7 +72,8 @@ impl Supervisor {
 
     /// Returns the identity of the supervisor's container, and whether it is running; `None` if the node has no pod.
     pub(super) fn container(&self) -> Option<(ContainerIdentity, bool)> {
-        (self.watcher).with_view(|view| view.pod_of(&self.node)?.identity(&self.component.name))
+        self.watcher
+            .with_view(|view| view.pod_of(&self.node)?.identity(&self.component.name))
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -109,8 +112,10 @@ impl Supervisor {
     /// Runs a command in the supervisor's container.
     pub(super) async fn exec(&self, exec: &Exec) -> Result<ExecOutput, InfraError> {
         let timeout = exec.timeout.duration() + runner::SLACK + REQUEST_TIMEOUT;
-        let (exec, aliases) = (exec.clone(), self.component.program.aliases());
-        let request = SupervisorRequest::Exec { exec, aliases };
+        let request = SupervisorRequest::Exec {
+            exec: exec.clone(),
+            aliases: self.component.program.aliases(),
+        };
         // A request that is in flight when the connection breaks gets an empty reply.
         let output: Option<ExecOutput> = self.control.request(request, timeout).await?;
         let lost = "the connection to the node's container broke while a command was running";
@@ -147,51 +152,80 @@ impl Supervisor {
         }
         match self.request(SupervisorRequest::State).await {
             // A force-deleted pod may still respond while its replacement exists but has not connected yet.
-            Ok(_) if (state.container.as_ref()).is_some_and(|own| own.pod_uid != self.control.status().pod) => {}
-            Ok(ProcessState { pid, run, .. }) => (state.pid, state.run) = (pid, run),
+            Ok(_) if self.is_connected_to_other_pod(&state) => {}
+            Ok(ProcessState { pid, run, .. }) => {
+                state.pid = pid;
+                state.run = run;
+            }
             // The container exited in the meantime.
             Err(_) if !self.is_running() => {}
             Err(error) => return Err(error),
         }
         Ok(state)
     }
+
+    /// Returns whether the connection leads to another pod than the one that `state` describes.
+    fn is_connected_to_other_pod(&self, state: &ComponentState) -> bool {
+        let container = state.container.as_ref();
+        container.is_some_and(|own| own.pod_uid != self.control.status().pod)
+    }
 }
 
 /// Returns a function that waits for a node's `container` to run, and then port-forwards to its supervisor's `port`.
 fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect {
-    let names = (
-        pods.scope.namespace.clone(),
-        pods.scope.pod_name(node),
-        container.to_owned(),
-    );
-    let target = Arc::new((pods.api.client().clone(), pods.watcher.clone(), names));
-    Arc::new(move || {
-        let target = Arc::clone(&target);
-        Box::pin(async move {
-            let (client, watcher, (namespace, pod, name)) = &*target;
-            let running_uid = |view: &NamespaceView| {
-                let found = view.pods.get(pod).ok_or_else(|| format!("pod {pod} does not exist"))?;
-                match found.container(name) {
-                    Some(container) if container.is_running() => Ok(found.uid.clone()),
-                    Some(container) => Err(format!("container {name} of pod {pod} {}", container.state)),
-                    None => Err(format!("pod {pod} has no container {name}")),
-                }
-            };
-            let uid = watcher.wait_until(CONTAINER_START_TIMEOUT, running_uid).await;
-            let uid = uid.map_err(|late| (RpcFailure::Refused, late))?;
-            let bytes = port_forward::connect(client.clone(), namespace, pod, port).await?;
-            // A port-forward addresses the pod by name, not by UID.
-            if watcher.get(pod).is_none_or(|found| found.uid != uid) {
-                return Err((RpcFailure::Opening, format!("pod {pod} was replaced while connecting")));
+    let target = Arc::new(SupervisorPort {
+        client: pods.api.client().clone(),
+        watcher: pods.watcher.clone(),
+        namespace: pods.scope.namespace.clone(),
+        pod: pods.scope.pod_name(node),
+        container: container.to_owned(),
+        port,
+    });
+    Arc::new(move || Box::pin(Arc::clone(&target).connect()))
+}
+
+/// The port on which the supervisor of one container listens.
+struct SupervisorPort {
+    client: kube::Client,
+    watcher: PodWatcher,
+    namespace: String,
+    pod: String,
+    container: String,
+    port: u16,
+}
+
+impl SupervisorPort {
+    /// Returns the UID of the pod, and a connection to its supervisor.
+    async fn connect(self: Arc<Self>) -> Result<(String, Box<dyn ByteStream>), (RpcFailure, String)> {
+        let Self {
+            watcher,
+            pod,
+            container: name,
+            ..
+        } = &*self;
+        let running = watcher.wait_until(CONTAINER_START_TIMEOUT, |view| {
+            let found = view.pods.get(pod).ok_or_else(|| format!("pod {pod} does not exist"))?;
+            match found.container(name) {
+                Some(container) if container.is_running() => Ok(found.uid.clone()),
+                Some(container) => Err(format!("container {name} of pod {pod} {}", container.state)),
+                None => Err(format!("pod {pod} has no container {name}")),
             }
-            Ok((uid, Box::new(bytes) as Box<dyn ByteStream>))
-        })
-    })
+        });
+        let uid = running.await.map_err(|late| (RpcFailure::Refused, late))?;
+        let bytes = port_forward::connect(self.client.clone(), &self.namespace, pod, self.port).await?;
+        // A port-forward addresses the pod by name, not by UID.
+        if watcher.get(pod).is_none_or(|found| found.uid != uid) {
+            return Err((RpcFailure::Opening, format!("pod {pod} was replaced while connecting")));
+        }
+        Ok((uid, Box::new(bytes)))
+    }
 }
 
 /// Returns a function that reads from the status of its pod whether a node's `container` is running.
 fn running_reader(pods: &RunPods, node: &str, container: &str) -> Arc<dyn Fn() -> bool + Send + Sync> {
-    let (watcher, node, name) = (pods.watcher.clone(), node.to_owned(), container.to_owned());
+    let watcher = pods.watcher.clone();
+    let node = node.to_owned();
+    let name = container.to_owned();
     Arc::new(move || {
         let identity = watcher.with_view(|view| view.pod_of(&node)?.identity(&name));
         identity.is_some_and(|(_, is_running)| is_running)
@@ -200,7 +234,9 @@ fn running_reader(pods: &RunPods, node: &str, container: &str) -> Arc<dyn Fn() -
 
 /// Returns a function that reads the last exit of a node's `container` from the status of its pod.
 fn exit_reader(pods: &RunPods, node: &str, container: &str) -> LastExit {
-    let (watcher, node, name) = (pods.watcher.clone(), node.to_owned(), container.to_owned());
+    let watcher = pods.watcher.clone();
+    let node = node.to_owned();
+    let name = container.to_owned();
     Arc::new(move || {
         watcher.with_view(|view| {
             let pod = view.pod_of(&node)?;
@@ -219,9 +255,11 @@ fn exit_reader(pods: &RunPods, node: &str, container: &str) -> LastExit {
 /// Returns a hook that runs before a node's process exit is recorded. If the node's pod was deleted externally, the
 /// hook records that deletion first.
 fn record_deletions_first(pods: &RunPods, node: &str) -> BeforeExit {
-    let (deletions, node) = (Arc::clone(&pods.deletions), node.to_owned());
+    let deletions = Arc::clone(&pods.deletions);
+    let node = node.to_owned();
     Arc::new(move |terminated| {
-        let (deletions, node) = (Arc::clone(&deletions), node.clone());
+        let deletions = Arc::clone(&deletions);
+        let node = node.clone();
         Box::pin(async move {
             match terminated {
                 Some(uid) => deletions.await_cause(&node, &uid).await,

@@ -37,24 +37,26 @@ enum Failure {
 /// has no such files.
 pub(super) fn spawn(pods: &Arc<RunPods>, spec: &NodeSpec) -> Option<Uploader> {
     let files: Vec<File> = objects::select_uploads(spec).into_iter().cloned().collect();
-    (!files.is_empty()).then(|| AbortOnDropHandle::new(pods.spawn(serve(Arc::clone(pods), spec.name.clone(), files))))
+    if files.is_empty() {
+        return None;
+    }
+    let task = pods.spawn(serve(Arc::clone(pods), spec.name.clone(), files));
+    Some(AbortOnDropHandle::new(task))
+}
+
+fn is_receiving(pod: Pod) -> bool {
+    pod.containers.iter().any(|one| one.name == RECEIVE && one.is_running())
 }
 
 async fn serve(pods: Arc<RunPods>, node: String, files: Vec<File>) {
-    let (mut watcher, pod) = (pods.watcher.clone(), pods.scope.pod_name(&node));
-    let is_receiving = |pod: Pod| pod.containers.iter().any(|one| one.name == RECEIVE && one.is_running());
+    let mut watcher = pods.watcher.clone();
+    let pod = pods.scope.pod_name(&node);
     loop {
         while !watcher.pod_of(&node).is_some_and(is_receiving) {
             watcher.changed().await;
         }
-        let sent = match port_forward::connect(
-            pods.api.client().clone(),
-            &pods.scope.namespace,
-            &pod,
-            large_files::PORT,
-        )
-        .await
-        {
+        let client = pods.api.client().clone();
+        let sent = match port_forward::connect(client, &pods.scope.namespace, &pod, large_files::PORT).await {
             Ok(stream) => send_requested(stream, &node, &files).await,
             Err((_, reason)) => Err(Failure::Connection(io::Error::other(reason))),
         };
@@ -94,14 +96,17 @@ async fn send_requested(
             Content::Bytes(bytes) => Box::new(&bytes[..]),
             Content::Path { path, .. } => Box::new(fs_err::tokio::File::open(path).await.map_err(Failure::Source)?),
         };
-        let (mut source, mut buffer) = (source.take(progress.total), vec![0; CHUNK]);
+        let mut source = source.take(progress.total);
+        let mut buffer = vec![0; CHUNK];
         while source.limit() > 0 {
             let read = source.read(&mut buffer).await.map_err(Failure::Source)?;
             if read == 0 {
                 return Err(Failure::Source(io::Error::other("the file has shrunk during the run")));
             }
             let written = timeout(STALL_TIMEOUT, names.get_mut().write_all(&buffer[..read])).await;
-            (written.unwrap_or_else(|late| Err(late.into()))).map_err(Failure::Connection)?;
+            written
+                .unwrap_or_else(|late| Err(late.into()))
+                .map_err(Failure::Connection)?;
             progress.advance(read as u64);
         }
     }

@@ -151,7 +151,8 @@ impl Mounts for ReadOnlyMounts {
             lock(&self.remounting).remove(node);
             self.network.remount(node, read_only).await?;
             if read_only {
-                let task = (self.network.pods).spawn(Arc::clone(&self.network).keep_read_only(node.to_owned()));
+                let remounts = Arc::clone(&self.network).keep_read_only(node.to_owned());
+                let task = self.network.pods.spawn(remounts);
                 lock(&self.remounting).insert(node.to_owned(), AbortOnDropHandle::new(task));
             }
             Ok(())
@@ -174,7 +175,8 @@ impl Network {
     /// Has the node agents mount their FUSE file system in the pods that wait for it. Each lease renewal does the same
     /// for containers that start later.
     pub(super) async fn mount_disks(&self, env: &Environment) -> Result<(), InfraError> {
-        let (options, mut watcher) = (&env.options, self.pods.watcher.clone());
+        let options = &env.options;
+        let mut watcher = self.pods.watcher.clone();
         if options.fuse_nodes.is_empty() {
             return Ok(());
         }
@@ -212,9 +214,11 @@ impl Network {
     async fn remount(&self, name: &str, read_only: bool) -> Result<(), InfraError> {
         let node = self.node(name)?;
         let (Some(agents), Some(volume)) = (self.agents.get(), node.spec.volumes.first()) else {
+            if !read_only {
+                return Ok(());
+            }
             let message = "cannot make the volume read-only: no node agents are running, or the node has no volume";
-            let error = InfraError::new(InfraCode::Unsupported, message).on_node(name);
-            return if read_only { Err(error) } else { Ok(()) };
+            return Err(InfraError::new(InfraCode::Unsupported, message).on_node(name));
         };
         if !read_only {
             agents.remount(name, &volume_path(volume), false).await?;

@@ -48,9 +48,11 @@ impl ClientPod {
         if let Some(tunnel) = &*current {
             return Ok(Arc::clone(tunnel));
         }
-        let (api, scope) = (self.pods.api.client().clone(), &self.pods.scope);
+        let api = self.pods.api.client().clone();
+        let scope = &self.pods.scope;
         let opened = port_forward::connect(api, &scope.namespace, &scope.pod_name(NAME), client::PORT).await;
-        let tunnel = within(SILENCE_LIMIT, Tunnel::open(opened.map_err(|(_, reason)| reason)?)).await?;
+        let stream = opened.map_err(|(_, reason)| reason)?;
+        let tunnel = within(SILENCE_LIMIT, Tunnel::open(stream)).await?;
         Ok(Arc::clone(current.insert(Arc::new(tunnel))))
     }
 
@@ -111,13 +113,18 @@ async fn within<T>(limit: Duration, response: impl Future<Output = io::Result<T>
     Err(format!("{NAME}: {reason}"))
 }
 
+/// Attributes a failure to the path to the client pod, rather than to a node.
+fn path_failure(reason: String) -> (RpcFailure, String) {
+    (RpcFailure::PortForward, reason)
+}
+
 impl PortForwardProbe for ClientPod {
     fn wait_until_open(&self, _: Instant) -> BoxFuture<'_, ()> {
         Box::pin(async { drop(self.tunnel.lock().await) })
     }
 
     fn round_trip(&self) -> BoxFuture<'_, Result<(), (RpcFailure, String)>> {
-        Box::pin(async { self.check().await.map_err(|reason| (RpcFailure::PortForward, reason)) })
+        Box::pin(async { self.check().await.map_err(path_failure) })
     }
 
     fn limit(&self) -> Ms {
@@ -164,20 +171,16 @@ impl Route {
             port,
             ..
         } = self;
-        let of_path = |reason| (RpcFailure::PortForward, reason);
-        let tunnel = client_pod.get_or_open_tunnel().await.map_err(of_path)?;
+        let tunnel = client_pod.get_or_open_tunnel().await.map_err(path_failure)?;
         let dialing = client::dial(&tunnel, service, *port, CONNECT_LIMIT);
-        match client_pod
-            .await_response(&tunnel, CONNECT_LIMIT, dialing)
-            .await
-            .map_err(of_path)?
-        {
+        let dialed = client_pod.await_response(&tunnel, CONNECT_LIMIT, dialing).await;
+        match dialed.map_err(path_failure)? {
             Dialed::Connected(remote, _) => {
                 self.status.record_success();
                 if copy_both_ways(local, remote).await == ClosedBy::Remote {
                     // The end of the stream is the node's only if the tunnel has outlived it.
                     let ping = client_pod.await_response(&tunnel, Ms(0), tunnel.ping());
-                    ping.await.map_err(of_path)?;
+                    ping.await.map_err(path_failure)?;
                     drop(local.shutdown().await);
                 }
                 Ok(())

@@ -63,7 +63,9 @@ impl ServicePorts {
 
     /// Returns whether the Service selects a running pod, ready or not.
     pub(super) fn has_pods(&self, view: &NamespaceView) -> bool {
-        (view.pods.values()).any(|pod| pod.is_running() && is_selected(pod, &self.selector))
+        view.pods
+            .values()
+            .any(|pod| pod.is_running() && is_selected(pod, &self.selector))
     }
 
     /// Returns whether the client pod can connect to any of the Service's ports now.
@@ -107,49 +109,62 @@ impl NodeAccess for ServicePorts {
 
 /// Returns the port with this name or number.
 fn find_named<'a>(ports: &'a [ServicePort], name: &str) -> Option<&'a ServicePort> {
-    (ports.iter()).find(|port| port.name.as_deref() == Some(name) || port.port.to_string() == name)
+    ports
+        .iter()
+        .find(|port| port.name.as_deref() == Some(name) || port.port.to_string() == name)
 }
 
-/// Returns the port that leads to the nodes' port `name`: the one that targets it, or has its name or number.
-/// Otherwise, a Service's only port is taken for RPC, unless it leads to another of the `node_ports`.
+/// Returns the port that leads to the nodes' port `name`: the matching one, if there is one. Otherwise, a Service's
+/// only port is taken for RPC, unless it leads to another of the `node_ports`.
 fn find_leading_to<'a>(
     ports: &'a [ServicePort],
     name: &str,
     node_ports: &BTreeMap<String, u16>,
 ) -> Option<&'a ServicePort> {
-    let find = |name: &str| {
-        let number = node_ports.get(name).copied().map(i32::from);
-        let targets = |port: &&ServicePort| match &port.target_port {
-            Some(IntOrString::Int(target)) => Some(*target) == number,
-            Some(IntOrString::String(target)) => target == name,
-            None => false,
-        };
-        let resembles = |port: &&ServicePort| port.name.as_deref() == Some(name) || Some(port.port) == number;
-        ports.iter().find(targets).or_else(|| ports.iter().find(resembles))
-    };
-    find(name).or_else(|| match ports {
-        [only] if name == "rpc" && node_ports.keys().all(|other| find(other).is_none()) => Some(only),
-        _ => None,
+    if let Some(port) = find_matching(ports, name, node_ports.get(name)) {
+        return Some(port);
+    }
+    if let [only] = ports
+        && name == "rpc"
+        && node_ports
+            .iter()
+            .all(|(other, number)| find_matching(ports, other, Some(number)).is_none())
+    {
+        return Some(only);
+    }
+    None
+}
+
+/// Returns the port that targets the nodes' port with this `name` and `number`, or else one with that name or number.
+fn find_matching<'a>(ports: &'a [ServicePort], name: &str, number: Option<&u16>) -> Option<&'a ServicePort> {
+    let number = number.copied().map(i32::from);
+    let targeting = ports.iter().find(|port| match &port.target_port {
+        Some(IntOrString::Int(target)) => Some(*target) == number,
+        Some(IntOrString::String(target)) => target == name,
+        None => false,
+    });
+    targeting.or_else(|| {
+        ports
+            .iter()
+            .find(|port| port.name.as_deref() == Some(name) || Some(port.port) == number)
     })
+}
+
+/// Returns whether `selector` selects pods, all of which belong to the `run`.
+fn selects_own_pods(selector: &BTreeMap<String, String>, run: &str, view: &NamespaceView) -> bool {
+    let mut selected = view.pods.values().filter(|pod| is_selected(pod, selector)).peekable();
+    selected.peek().is_some()
+        && selected.all(|pod| pod.node.is_some() || pod.labels.get(RUN).is_some_and(|label| label == run))
 }
 
 /// Checks that a Service leads to the pods of the `run`, so that no request or load reaches another workload.
 pub(super) fn check_destination(service: &Service, run: &str, view: &NamespaceView) -> Result<(), InfraError> {
     let spec = service.spec.clone().unwrap_or_default();
     let selector = spec.selector.unwrap_or_default();
-    let is_own = |pod: &Pod| pod.node.is_some() || pod.labels.get(RUN).is_some_and(|label| label == run);
-    let selects_own_pods = || {
-        let selected = view
-            .pods
-            .values()
-            .filter(|pod| is_selected(pod, &selector))
-            .collect_vec();
-        !selected.is_empty() && selected.into_iter().all(is_own)
-    };
     let is_of_run = service.labels().get(RUN).is_some_and(|label| label == run);
     let problem = if selector.is_empty() || spec.external_name.is_some() {
         "selects no pods, so it may lead out of the run"
-    } else if view.scope.is_shared() && !is_of_run && !selects_own_pods() {
+    } else if view.scope.is_shared() && !is_of_run && !selects_own_pods(&selector, run, view) {
         "belongs to another workload of the shared namespace"
     } else {
         return Ok(());
