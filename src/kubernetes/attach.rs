@@ -23,7 +23,7 @@ use k8s_openapi::api::core::v1;
 use tokio::sync::mpsc;
 use trialnet_backend::{BoxFuture, Deployer, NodeOps, Teardown, unsupported};
 use trialnet_chain::RPC;
-use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec, Port};
+use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeAddresses, NodeRequest, NodeSpec};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::record::Record;
@@ -102,11 +102,8 @@ impl Attached {
 
     /// Connects to the node agents, and checks that they meet the `requirements`.
     async fn prepare_agents(&self, requirements: AgentRequirements) -> Result<(), InfraError> {
-        let (found, pods) = self
-            .discovered
-            .get()
-            .zip(self.run.pods())
-            .expect("`apply` has found the pods");
+        let found = self.discovered.get().expect("`apply` has found the pods");
+        let pods = self.run.pods().expect("`apply` has found the pods");
         let agents = self
             .run
             .agents
@@ -125,7 +122,8 @@ impl Attached {
     /// Finds or deploys the node agents, which inject faults into the attached pods. To deploy them, the run creates
     /// an empty namespace, whose expiry removes them if trialnet is killed.
     async fn connect_to_agents(&self, pods: &RunPods) -> Result<NodeAgents, InfraError> {
-        let (options, served) = (&self.run.options, self.attach.namespace.as_str());
+        let options = &self.run.options;
+        let served = self.attach.namespace.as_str();
         let agents = match Box::pin(node_agents::choose(&pods.api, &options.run_id, Some(served))).await? {
             Source::Installed(agents) => agents,
             Source::Own(namespace) => {
@@ -153,6 +151,25 @@ impl Attached {
                     the link faults";
         Err(InfraError::new(InfraCode::AttachPods, message).with_help(help))
     }
+
+    /// Returns the addresses of an attached node. Only its ports are known; `attach` may override their numbers.
+    fn addresses_of(&self, request: &NodeRequest) -> NodeAddresses {
+        let mut ports = BTreeMap::new();
+        for port in &request.ports {
+            let number = match self.attach.rpc_port {
+                Some(number) if port.name == RPC => number,
+                _ => self.attach.ports.get(&*port.name).copied().unwrap_or(port.number),
+            };
+            ports.insert(port.name.to_string(), number);
+        }
+        NodeAddresses {
+            ip: Ipv4Addr::UNSPECIFIED.into(),
+            host: String::new(),
+            ports,
+            advertised: BTreeMap::new(),
+            volumes: BTreeMap::new(),
+        }
+    }
 }
 
 impl Deployer for Attached {
@@ -167,29 +184,13 @@ impl Deployer for Attached {
     ) -> BoxFuture<'a, Result<Addresses, InfraError>> {
         Box::pin(async move {
             let api = self.connect().await?;
-            let nodes = requests.iter().map(|request| request.node.clone());
-            let number = |port: &Port| {
-                let rpc = self.attach.rpc_port.filter(|_| port.name == RPC);
-                let given = self.attach.ports.get(&*port.name).copied();
-                rpc.or(given).unwrap_or(port.number)
-            };
-            let of_node = |request: &NodeRequest| NodeAddresses {
-                ip: Ipv4Addr::UNSPECIFIED.into(),
-                host: String::new(),
-                ports: request
-                    .ports
-                    .iter()
-                    .map(|port| (port.name.to_string(), number(port)))
-                    .collect(),
-                advertised: BTreeMap::new(),
-                volumes: BTreeMap::new(),
-            };
+            let mut addresses = Addresses::default();
+            for request in requests {
+                addresses.nodes.insert(request.node.clone(), self.addresses_of(request));
+            }
             let discovered = Discovered {
                 api,
-                addresses: Addresses {
-                    nodes: nodes.zip(requests.iter().map(of_node)).collect(),
-                    ..Addresses::default()
-                },
+                addresses,
                 sample_links: links.iter().take(SAMPLE_LINKS).cloned().collect(),
             };
             Ok(self.discovered.get_or_init(|| discovered).addresses.clone())
@@ -301,11 +302,11 @@ fn check_groups(api: &Api, attach: &Attach, parts: &[AttachGroup], view: &Namesp
 /// Builds the error for a selector that matches more or fewer `pods` than the `needed` number of nodes.
 fn count_mismatch(api: &Api, attach: &Attach, selector: &str, needed: usize, pods: &[&Pod]) -> InfraError {
     const MAX_NAMES: usize = 20;
-    let parts = [&attach.selector, selector].into_iter();
-    let (namespace, selector) = (
-        &attach.namespace,
-        parts.filter(|text| !text.trim().is_empty()).join(","),
-    );
+    let namespace = &attach.namespace;
+    let selector = [&attach.selector, selector]
+        .into_iter()
+        .filter(|text| !text.trim().is_empty())
+        .join(",");
     let names = pods.iter().map(|pod| &pod.name).take(MAX_NAMES).join(", ");
     let found = match pods.len() {
         0 => "none".to_owned(),

@@ -123,8 +123,11 @@ impl Containers {
             let is_first_update = !self.tracked.contains_key(&key);
             let known = self.tracked.entry(key).or_default();
             let current = view.pod_of(node).and_then(|pod| Some((pod, pod.container(name)?)));
-            if self.replacing.contains(node) && current.is_none_or(|(pod, _)| pod.deleting || pod.uid != known.uid) {
-                self.expected_exits.extend(known.running.then(|| known.uid.clone()));
+            if known.running
+                && self.replacing.contains(node)
+                && current.is_none_or(|(pod, _)| pod.deleting || pod.uid != known.uid)
+            {
+                self.expected_exits.insert(known.uid.clone());
             }
             let running = current.filter(|(_, container)| container.is_running());
             if known.running && running.is_none_or(|(_, container)| container.id != known.id) {
@@ -147,7 +150,9 @@ impl Containers {
                     changes.push(known.track_exit(name, current, &self.expected_exits));
                 }
             }
-            if let Some((pod, container)) = running.filter(|(_, container)| container.id != known.id) {
+            if let Some((pod, container)) = running
+                && container.id != known.id
+            {
                 changes.push(known.track_start(pod, container, &container.id, version));
             }
         }
@@ -158,18 +163,24 @@ impl Containers {
     /// Deployment does not wait for the old pod, whose process may still hold a lock on the node's data.
     fn expect_exits_beside_old_pod(&mut self, view: &NamespaceView, node: &str) {
         let Some(new) = view.pod_of(node) else { return };
-        let is_old = |pod: &Pod| pod.node == new.node && pod.uid != new.uid && self.expected_exits.contains(&pod.uid);
-        if view.pods.values().any(is_old) {
-            let exits = new.containers.iter().filter_map(Container::last_termination);
-            let ids = exits.map(|ended| strip_runtime_prefix(&ended.id).to_owned());
-            self.expected_exits.extend(ids);
+        let has_old_pod = view
+            .pods
+            .values()
+            .any(|pod| pod.node == new.node && pod.uid != new.uid && self.expected_exits.contains(&pod.uid));
+        if !has_old_pod {
+            return;
+        }
+        for ended in new.containers.iter().filter_map(Container::last_termination) {
+            self.expected_exits.insert(strip_runtime_prefix(&ended.id).to_owned());
         }
     }
 
     /// Marks the starts of all tracked containers as recorded. Call this after recording the result of
     /// [`Self::update`].
     pub(super) fn mark_reported(&mut self) {
-        self.tracked.values_mut().for_each(|known| known.reported = true);
+        for known in self.tracked.values_mut() {
+            known.reported = true;
+        }
     }
 
     /// Returns whether a step has deleted a node's pod or killed its containers, and the node is not running again yet.
@@ -181,13 +192,15 @@ impl Containers {
 
     /// Returns the state of a node's containers, as far as the pod's status shows it.
     pub(super) fn states(&self, view: &NamespaceView, node: &str) -> Vec<ComponentState> {
-        let state = |name: &String| {
+        let mut states = Vec::new();
+        for name in container_names(view, node) {
             let known = self.tracked.get(&(node.to_owned(), name.clone()));
             let current = view.pod_of(node).and_then(|pod| pod.identity(name));
-            let runs = (current.as_ref().zip(known)).is_some_and(|((current, is_running), known)| {
-                *is_running && known.reported && known.id == current.container_id
-            });
-            ComponentState {
+            let runs = match (&current, known) {
+                (Some((identity, true)), Some(known)) => known.reported && known.id == identity.container_id,
+                _ => false,
+            };
+            states.push(ComponentState {
                 name: name.clone(),
                 pid: None,
                 generation: known.map_or(0, |known| known.generation),
@@ -197,9 +210,9 @@ impl Containers {
                     ExecutionState::Gone
                 },
                 container: current.map(|(identity, _)| identity),
-            }
-        };
-        container_names(view, node).iter().map(state).collect()
+            });
+        }
+        states
     }
 }
 

@@ -39,11 +39,16 @@ pub(crate) struct AttachedNetwork {
 
 impl AttachedNetwork {
     pub(crate) fn new(pods: Arc<RunPods>, agents: LazyAgents, specs: &[NodeSpec], persistence: Persistence) -> Self {
-        let version = |spec: &NodeSpec| Some((spec.name.clone(), spec.components.first()?.version.clone()));
+        let mut versions = BTreeMap::new();
+        for spec in specs {
+            if let Some(component) = spec.components.first() {
+                versions.insert(spec.name.clone(), component.version.clone());
+            }
+        }
         Self {
             pods,
             agents,
-            versions: specs.iter().filter_map(version).collect(),
+            versions,
             persistence,
             containers: Mutex::default(),
             ever_paused: Mutex::default(),
@@ -73,17 +78,19 @@ impl AttachedNetwork {
         for node in nodes {
             self.pods.deletions.set_replacing(node, is_replacing);
             let replacing = &mut lock(&self.containers).replacing;
-            match is_replacing {
-                true => replacing.insert(node.clone()),
-                false => replacing.remove(node),
-            };
+            if is_replacing {
+                replacing.insert(node.clone());
+            } else {
+                replacing.remove(node);
+            }
         }
         self.pods.watcher.await_pods(nodes);
     }
 
     /// Records the container starts and exits of the attached pods, and reports pods that cannot run. Never returns.
     async fn watch(&self) {
-        let (client, namespace) = (self.pods.api.client(), &self.pods.scope.namespace);
+        let client = self.pods.api.client();
+        let namespace = &self.pods.scope.namespace;
         let mut watcher = self.pods.watcher.clone();
         let mut reported = HashSet::new();
         loop {
@@ -110,13 +117,18 @@ impl AttachedNetwork {
                     } = &mut event
                 {
                     let log = logs::exit_log(client, namespace, &crashed).await;
-                    (*tail, *cause) = (log.tail(), cause.take().or_else(|| log.cause_of_exit(*signal)));
+                    *tail = log.tail();
+                    if cause.is_none() {
+                        *cause = log.cause_of_exit(*signal);
+                    }
                 }
                 let node = node.clone();
                 self.pods.record(Record::Node { node, event });
             }
             lock(&self.containers).mark_reported();
-            if let Some(error) = error.filter(|error| reported.insert((error.code, error.node.clone()))) {
+            if let Some(error) = error
+                && reported.insert((error.code, error.node.clone()))
+            {
                 self.pods.record(logs::explain(client, namespace, error).await);
             }
             watcher.tick().await;
@@ -147,7 +159,11 @@ impl AttachedNetwork {
     ) -> Result<(), InfraError> {
         // The pod watch may see an exit before the response arrives.
         lock(&self.containers).expected_exits.extend(ids.iter().cloned());
-        (terminate.await).inspect_err(|_| lock(&self.containers).expected_exits.retain(|id| !ids.contains(id)))
+        let result = terminate.await;
+        if result.is_err() {
+            lock(&self.containers).expected_exits.retain(|id| !ids.contains(id));
+        }
+        result
     }
 
     /// Kills a node's processes; the kubelet restarts them.
@@ -162,8 +178,10 @@ impl AttachedNetwork {
             return Err(InfraError::new(InfraCode::AttachPods, message));
         }
         let target = agents.target(node, component)?;
-        let (pod, containers) = (target.pod.clone(), target.ids());
-        let kill = AgentRequest::Kill { pod, containers };
+        let kill = AgentRequest::Kill {
+            pod: target.pod.clone(),
+            containers: target.ids(),
+        };
         self.expect_exits(&target.ids(), agents.request(&target.host, &kill))
             .await
     }
@@ -193,7 +211,10 @@ impl Nodes for AttachedNetwork {
 
     fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move {
-            let mut components = (self.pods.watcher).with_view(|view| lock(&self.containers).states(view, node));
+            let mut components = self
+                .pods
+                .watcher
+                .with_view(|view| lock(&self.containers).states(view, node));
             if components.is_empty() {
                 // A node of a deployed group has no containers until its first pod exists.
                 components.push(ComponentState {
@@ -206,11 +227,14 @@ impl Nodes for AttachedNetwork {
             }
             // The pod status is sufficient for processes that were never paused.
             let was_paused = lock(&self.ever_paused).contains(node);
-            if let Some(agents) = self.agents.get().filter(|_| was_paused)
+            if was_paused
+                && let Some(agents) = self.agents.get()
                 && let Ok(target) = agents.target(node, None)
             {
-                let (pod, containers) = (target.pod.clone(), target.ids());
-                let request = AgentRequest::Processes { pod, containers };
+                let request = AgentRequest::Processes {
+                    pod: target.pod.clone(),
+                    containers: target.ids(),
+                };
                 let processes: Vec<Option<(u32, ExecutionState)>> = agents.request(&target.host, &request).await?;
                 for ((name, _), process) in target.containers.iter().zip(processes) {
                     if let Some(state) = components
@@ -258,7 +282,9 @@ impl Nodes for AttachedNetwork {
 
     fn renew_leases(&self) -> BoxFuture<'_, Result<(), InfraError>> {
         Box::pin(async move {
-            if let Some(agents) = self.agents.get().filter(|_| self.is_whole_network()) {
+            if let Some(agents) = self.agents.get()
+                && self.is_whole_network()
+            {
                 agents.request_renewal();
             }
             Ok(())
@@ -315,11 +341,16 @@ impl Stressors for AttachedNetwork {
         Box::pin(async move {
             let agents = self.agents("run stressors in")?;
             let target = agents.target(node, None)?;
-            let (containers, fault) = (target.ids(), fault.to_owned());
-            let request = AgentRequest::MeasureStress { containers, fault };
+            let request = AgentRequest::MeasureStress {
+                containers: target.ids(),
+                fault: fault.to_owned(),
+            };
             let usages: Vec<_> = agents.request(&target.host, &request).await?;
-            let evidence = |((component, _), observed)| StressEvidence { component, observed };
-            Ok(target.containers.into_iter().zip(usages).map(evidence).collect())
+            let mut evidence = Vec::new();
+            for ((component, _), observed) in target.containers.into_iter().zip(usages) {
+                evidence.push(StressEvidence { component, observed });
+            }
+            Ok(evidence)
         })
     }
 }
