@@ -209,8 +209,9 @@ impl Run {
         }
         let credentials = credentials::read(&api, &settings.pull_secrets).await?;
         let mut storage = Storage::default();
+        let creates_pods = matches!(activity, Activity::Run(_) | Activity::SharedNamespace(_));
         // A run on attached pods gets here only once it has chosen its node agents.
-        if let Activity::Run(_) | Activity::SharedNamespace(_) = activity {
+        if creates_pods {
             if options.agent_requirements.any() {
                 node_agents::choose(&api, &options.run_id, self.scope.shared_namespace()).await?;
             }
@@ -218,13 +219,14 @@ impl Run {
                 storage = storage::check(&api, settings.storage_class.as_deref()).await?;
             }
         }
-        if let Some(pin) = storage.pin.as_ref().filter(|_| options.kube_node_demand.total > 0) {
+        if let Some(pin) = &storage.pin
+            && options.kube_node_demand.total > 0
+        {
             return Err(pin.conflict());
         }
         self.record_milestone(Milestone::ClusterConnected);
         let provider = cluster.provider;
         drop(self.records.send(Record::Cluster { provider }));
-        let creates_pods = matches!(activity, Activity::Run(_) | Activity::SharedNamespace(_));
         Ok(Arc::new(Environment {
             has_policy: creates_pods && settings.isolation != Isolation::None,
             isolation: OnceCell::new(),
@@ -246,7 +248,7 @@ impl Run {
     async fn acquire_cluster(&self) -> Result<(Cluster, Arc<Reaper>), InfraError> {
         let options = &self.options;
         let mut cluster = self.choose_cluster().await?;
-        let _wait = (cluster.created).then(|| self.waits.begin("creating the kind cluster"));
+        let _wait = cluster.created.then(|| self.waits.begin("creating the kind cluster"));
         let mut attempt = None;
         if cluster.created && !options.flags.has_created(&cluster) {
             attempt = options.created_cluster.claim();
@@ -284,10 +286,10 @@ impl Run {
 
     /// Fails once the teardown has begun, after which nothing may be created.
     pub(crate) fn check_in_progress(&self) -> Result<(), InfraError> {
-        match self.stopping.is_cancelled() {
-            true => Err(InfraError::new(InfraCode::TornDown, "the run was already torn down")),
-            false => Ok(()),
+        if self.stopping.is_cancelled() {
+            return Err(InfraError::new(InfraCode::TornDown, "the run was already torn down"));
         }
+        Ok(())
     }
 
     async fn start_reaper(&self, cluster: &Cluster, is_guest: bool) -> Result<Arc<Reaper>, InfraError> {
@@ -313,8 +315,9 @@ impl Run {
         let mut pods = RunPods::new(api, watcher, addresses, self.records.clone());
         pods.host = (self.options.exe.clone(), self.options.run_id.clone());
         let pods = Arc::new(pods.tracked(&self.options.run_dir, self.stopping.clone())?);
-        let twice = |_| InfraError::new(InfraCode::Internal, "the network was already deployed");
-        self.pods.set(Arc::clone(&pods)).map_err(twice)?;
+        if self.pods.set(Arc::clone(&pods)).is_err() {
+            return Err(InfraError::new(InfraCode::Internal, "the network was already deployed"));
+        }
         Ok(pods)
     }
 
@@ -412,9 +415,10 @@ impl Environment {
             scope: self.scope.clone(),
             lease_uid: None,
             settings: own.settings,
-            persistence: match self.omits_claims() {
-                true => Persistence::Ephemeral,
-                false => own.persistence,
+            persistence: if self.omits_claims() {
+                Persistence::Ephemeral
+            } else {
+                own.persistence
             },
             fault_lease: own.fault_lease,
             arch: built.required_arch(),
@@ -445,8 +449,9 @@ impl Environment {
         options.lease_uid.clone_from(&lease?.lease_uid);
         // A local cluster has no other team's workloads, and minikube's default network ignores policies.
         if self.cluster.provider == Provider::Existing && self.has_policy {
-            let verify = || Box::pin(isolation::verify(self, &options));
-            self.isolation.get_or_try_init(verify).await?;
+            self.isolation
+                .get_or_try_init(|| Box::pin(isolation::verify(self, &options)))
+                .await?;
         }
         Ok((options, images.split_off(1)))
     }

@@ -68,8 +68,8 @@ impl CreatedCluster {
     /// Waits until another network has created the cluster.
     pub(super) async fn wait_until_ready(&self) -> Result<Cluster, InfraError> {
         self.0.attempt_ended.cancelled().await;
-        let failure = || InfraError::new(InfraCode::ClusterCreate, "the run's cluster could not be created");
-        self.0.ready.get().cloned().ok_or_else(failure)
+        let ready = self.0.ready.get().cloned();
+        ready.ok_or_else(|| InfraError::new(InfraCode::ClusterCreate, "the run's cluster could not be created"))
     }
 
     /// Ends a network's use of the cluster, and deletes the cluster if no other network uses it. `own` is the network's

@@ -33,10 +33,7 @@ pub(super) async fn verify(env: &Environment, options: &Options) -> Result<(), I
     let mut objects = prerequisites(options);
     objects.extend([probe::policy(options), probe::pod(SERVER, &[], options)]);
     env.api.apply(&objects).await?;
-    let address = wait_for(env, &mut watcher, SERVER, |pod| {
-        pod.ip.clone().filter(|_| pod.is_running())
-    })
-    .await?;
+    let address = wait_for(env, &mut watcher, SERVER, read_address).await?;
 
     let within = env.api.limit().controller_delay().as_secs().to_string();
     let client = probe::pod(CLIENT, &[&address, "--within", &within], options);
@@ -47,13 +44,15 @@ pub(super) async fn verify(env: &Environment, options: &Options) -> Result<(), I
     let params = DeleteParams::default().grace_period(0);
     let names = [SERVER, CLIENT].map(|name| env.scope.name(name));
     let namespace = Some(env.scope.namespace.as_str());
-    try_join_all(
-        names
-            .iter()
-            .map(|name| env.api.delete::<v1::Pod>(namespace, name, &params)),
-    )
-    .await?;
+    let deletions = names
+        .iter()
+        .map(|name| env.api.delete::<v1::Pod>(namespace, name, &params));
+    try_join_all(deletions).await?;
     to_result(&exit)
+}
+
+fn read_address(pod: &Pod) -> Option<String> {
+    if pod.is_running() { pod.ip.clone() } else { None }
 }
 
 fn read_exit(pod: &Pod) -> Option<Terminated> {

@@ -77,7 +77,8 @@ impl RunPods {
             run_dir,
         );
         self.logs = Some(logs.context(InfraCode::RunDirectory, "cannot create the log files")?);
-        (self.run_dir, self.stopping) = (run_dir.to_owned(), stopping);
+        self.run_dir = run_dir.to_owned();
+        self.stopping = stopping;
         let deletions = Arc::clone(&self.deletions);
         self.spawn(async move { deletions.watch().await });
         Ok(self)
@@ -94,34 +95,28 @@ impl RunPods {
     }
 
     pub(crate) fn require_pod(&self, node: &str) -> Result<Pod, InfraError> {
-        let missing = || InfraError::new(InfraCode::Io, format!("{node} currently has no pod")).on_node(node);
-        self.watcher.pod_of(node).ok_or_else(missing)
+        let pod = self.watcher.pod_of(node);
+        pod.ok_or_else(|| InfraError::new(InfraCode::Io, format!("{node} currently has no pod")).on_node(node))
     }
 
     /// Deletes or evicts a pod for a scenario step, without reporting that as an external deletion.
     pub(crate) async fn remove(&self, pod: &Pod, how: Removal) -> Result<(), InfraError> {
-        Ok(self
-            .deletions
-            .expect_while(&pod.uid, self.api.remove_pod(pod, how))
-            .await?)
+        let removal = self.api.remove_pod(pod, how);
+        Ok(self.deletions.expect_while(&pod.uid, removal).await?)
     }
 
     /// Resolves when a node's pod is replaced or deleted, or one of the named `containers` exits or restarts.
     pub(crate) async fn wait_for_replacement(&self, node: &str, containers: &[String]) -> Replacement {
-        let identities = |view: &NamespaceView| -> Vec<_> {
-            let identity = |name: &String| view.pod_of(node)?.identity(name);
-            containers.iter().map(identity).collect()
-        };
         let mut watcher = self.watcher.clone();
-        let before = watcher.with_view(identities);
+        let before = watcher.with_view(|view| identities(view, node, containers));
         loop {
-            let now = watcher.with_view(identities);
-            let changed =
-                (before.iter().zip(&now)).find_map(|(before, now)| replacement(before.as_ref(), now.as_ref()));
-            match changed {
-                Some(replacement) => return replacement,
-                None => watcher.changed().await,
+            let now = watcher.with_view(|view| identities(view, node, containers));
+            for (before, now) in before.iter().zip(&now) {
+                if let Some(replacement) = replacement(before.as_ref(), now.as_ref()) {
+                    return replacement;
+                }
             }
+            watcher.changed().await;
         }
     }
 
@@ -133,17 +128,20 @@ impl RunPods {
             Entry::Occupied(open) => return Ok(open.get().endpoint()),
             Entry::Vacant(entry) => entry,
         };
-        let number = self.addresses.nodes.get(node).and_then(|node| node.ports.get(port));
-        let unknown = || InfraError::new(InfraCode::Io, format!("{node} has no port {port}")).on_node(node);
-        let (watcher, name) = (self.watcher.clone(), node.to_owned());
-        let own = self.scope.pod_name(node);
-        let pod = move || {
-            let attached = watcher.with_view(|view| Some(view.bindings.get(&name)?.pod.clone()));
-            attached.unwrap_or_else(|| own.clone())
+        let Some(&number) = self.addresses.nodes.get(node).and_then(|node| node.ports.get(port)) else {
+            return Err(InfraError::new(InfraCode::Io, format!("{node} has no port {port}")).on_node(node));
         };
-        let (client, number) = (self.api.client().clone(), *number.ok_or_else(unknown)?);
+        let client = self.api.client().clone();
         let limit = PORT_FORWARD_TIMEOUT.max(self.api.limit().duration().into());
-        let forward = port_forward::open_dynamic(client, &self.scope.namespace, number, tunnel_port, limit, pod)?;
+        let watcher = self.watcher.clone();
+        let name = node.to_owned();
+        let own = self.scope.pod_name(node);
+        let forward =
+            port_forward::open_dynamic(client, &self.scope.namespace, number, tunnel_port, limit, move || {
+                // The pod of an attached node may change its name when it is replaced.
+                let attached = watcher.with_view(|view| Some(view.bindings.get(&name)?.pod.clone()));
+                attached.unwrap_or_else(|| own.clone())
+            })?;
         Ok(entry.insert(forward).endpoint())
     }
 
@@ -158,8 +156,11 @@ impl RunPods {
 
     /// Waits until a node's log files contain everything that its containers have written so far.
     pub(crate) async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
-        let synced = async { self.logs.as_ref().ok_or(LogGap::Stopped)?.sync(node).await };
-        (synced.await).map_err(|gap| InfraError::new(InfraCode::Io, gap.to_string()))
+        let synced = match &self.logs {
+            Some(logs) => logs.sync(node).await,
+            None => Err(LogGap::Stopped),
+        };
+        synced.map_err(|gap| InfraError::new(InfraCode::Io, gap.to_string()))
     }
 
     /// Saves the namespace's objects in the run directory. Failures are only logged.
@@ -181,7 +182,9 @@ impl RunPods {
         if dump {
             drop(tokio::time::timeout(self.evidence_timeout(), self.dump(&self.api)).await);
         }
-        self.logs.iter().for_each(Logs::begin_teardown);
+        if let Some(logs) = &self.logs {
+            logs.begin_teardown();
+        }
     }
 
     /// Copies the last log lines into the run directory, stops the log streams, and closes the port-forwards.
@@ -195,6 +198,12 @@ impl RunPods {
     }
 }
 
+/// Returns the identity of each of a node's `containers`, and whether it is running; `None` if it does not exist.
+fn identities(view: &NamespaceView, node: &str, containers: &[String]) -> Vec<Option<(ContainerIdentity, bool)>> {
+    let pod = view.pod_of(node);
+    containers.iter().map(|name| pod?.identity(name)).collect()
+}
+
 /// Returns how a container changed between two observations, such as by a restart; `None` if it did not change.
 ///
 /// Each observation is the container's identity and whether it is running, or `None` if the container did not exist.
@@ -202,18 +211,21 @@ fn replacement(
     before: Option<&(ContainerIdentity, bool)>,
     now: Option<&(ContainerIdentity, bool)>,
 ) -> Option<Replacement> {
-    let uid = |identity: &ContainerIdentity| identity.pod_uid.clone();
     Some(match (before, now) {
-        (Some((before, _)), None) => Replacement::PodDeleted { old: uid(before) },
+        (Some((before, _)), None) => Replacement::PodDeleted {
+            old: before.pod_uid.clone(),
+        },
         (Some((before, _)), Some((now, _))) if before.pod_uid != now.pod_uid => Replacement::PodReplaced {
-            old: uid(before),
-            new: uid(now),
+            old: before.pod_uid.clone(),
+            new: now.pod_uid.clone(),
         },
         (Some((before, _)), Some((now, _))) if before.container_id != now.container_id => {
             Replacement::ContainerRestarted { restarts: now.restarts }
         }
         (Some((_, true)), Some((_, false))) => Replacement::ContainerExited,
-        (None, Some((now, true))) => Replacement::PodCreated { new: uid(now) },
+        (None, Some((now, true))) => Replacement::PodCreated {
+            new: now.pod_uid.clone(),
+        },
         _ => return None,
     })
 }

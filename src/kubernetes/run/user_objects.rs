@@ -66,7 +66,10 @@ impl UserObjects {
             }
         };
         let kinds = self.kinds().await?;
-        (texts.iter()).try_for_each(|text| kinds.parse(text, &self.scope.namespace).map(drop))
+        for text in &texts {
+            kinds.parse(text, &self.scope.namespace)?;
+        }
+        Ok(())
     }
 
     /// Makes a change that has passed [`Self::check`].
@@ -74,9 +77,10 @@ impl UserObjects {
         match change {
             Change::Apply(texts) => {
                 let kinds = self.kinds().await?;
-                let texts = read_manifests(texts)?;
-                let parsed = texts.iter().map(|text| kinds.parse(text, &self.scope.namespace));
-                let objects = parsed.collect::<Result<Vec<_>, _>>()?.concat();
+                let mut objects = Vec::new();
+                for text in read_manifests(texts)? {
+                    objects.extend(kinds.parse(&text, &self.scope.namespace)?);
+                }
                 if !self.scope.is_shared() {
                     return self.api.apply(&objects).await;
                 }

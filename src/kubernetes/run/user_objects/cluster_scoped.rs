@@ -51,8 +51,15 @@ pub(super) struct Names(BTreeSet<(&'static str, String)>);
 impl Names {
     /// Collects the names of those `objects` that can be confined.
     pub(super) fn of<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Self {
-        let name_of = |object: &Value| Some((kind_of(object)?, object["metadata"]["name"].as_str()?.to_owned()));
-        Self(objects.into_iter().filter_map(name_of).collect())
+        let mut names = BTreeSet::new();
+        for object in objects {
+            if let Some(kind) = kind_of(object)
+                && let Some(name) = object["metadata"]["name"].as_str()
+            {
+                names.insert((kind, name.to_owned()));
+            }
+        }
+        Self(names)
     }
 }
 
@@ -76,15 +83,16 @@ impl Owner {
     }
 
     fn rename(&self, name: &str) -> String {
-        match name.contains(&self.namespace) {
-            true => name.to_owned(),
-            false => format!("{}-{name}", self.namespace),
+        if name.contains(&self.namespace) {
+            name.to_owned()
+        } else {
+            format!("{}-{name}", self.namespace)
         }
     }
 
     fn update_references(&self, value: &mut Value, names: &Names) {
-        if let Value::Array(list) = value {
-            list.iter_mut().for_each(|item| self.update_references(item, names));
+        for item in value.as_array_mut().into_iter().flatten() {
+            self.update_references(item, names);
         }
         for (key, field) in value.as_object_mut().into_iter().flatten() {
             if key == "roleRef" && field["kind"] == "ClusterRole" {
@@ -119,12 +127,13 @@ pub(super) fn explain_refusal(object: &Value, namespace: &str) -> Option<&'stati
     if kind_of(object).is_none() {
         return Some("is of a kind that cannot be confined to one run");
     }
-    let entries = |map: &str| object["metadata"][map].as_object().into_iter().flatten();
-    let is_default = entries("annotations").any(|(key, value)| key.ends_with("/is-default-class") && value == "true");
+    let mut annotations = object["metadata"]["annotations"].as_object().into_iter().flatten();
+    let is_default = annotations.any(|(key, value)| key.ends_with("/is-default-class") && value == "true");
     if is_default || object["globalDefault"] == true {
         return Some("would become the default of the whole cluster");
     }
-    if entries("labels").any(|(key, value)| key.starts_with(&format!("{RBAC}/aggregate-to-")) && value == "true") {
+    let mut labels = object["metadata"]["labels"].as_object().into_iter().flatten();
+    if labels.any(|(key, value)| key.starts_with(&format!("{RBAC}/aggregate-to-")) && value == "true") {
         return Some("would add its permissions to a built-in role");
     }
     let mut subjects = object["subjects"].as_array().into_iter().flatten();

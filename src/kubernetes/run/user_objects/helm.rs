@@ -96,11 +96,20 @@ impl Helm<'_> {
 
     /// Runs the command in `args` on the release. `plugins` replaces Helm's directory of plugins.
     async fn run_on_chart(self, mut args: Vec<String>, plugins: Option<&Path>) -> Result<String, InfraError> {
-        let (cluster, chart) = (&self.env.cluster, &self.release.chart);
-        args.extend((cluster.kubeconfig.iter()).map(|path| format!("--kubeconfig={}", path.display())));
-        args.extend((cluster.context != IN_CLUSTER).then(|| format!("--kube-context={}", cluster.context)));
-        args.extend(chart.version.iter().map(|version| format!("--version={version}")));
-        args.extend(chart.repository.iter().map(|url| format!("--repo={url}")));
+        let cluster = &self.env.cluster;
+        let chart = &self.release.chart;
+        if let Some(path) = &cluster.kubeconfig {
+            args.push(format!("--kubeconfig={}", path.display()));
+        }
+        if cluster.context != IN_CLUSTER {
+            args.push(format!("--kube-context={}", cluster.context));
+        }
+        if let Some(version) = &chart.version {
+            args.push(format!("--version={version}"));
+        }
+        if let Some(url) = &chart.repository {
+            args.push(format!("--repo={url}"));
+        }
         args.push(format!("--namespace={}", self.env.scope.namespace));
         args.extend(["--values=-", "--", &self.release.name, &chart.reference].map(str::to_owned));
         let mut helm = self.invoke(&args.iter().map(String::as_str).collect::<Vec<_>>());
@@ -115,8 +124,8 @@ impl Helm<'_> {
 
     async fn is_helm_3(self) -> Result<bool, InfraError> {
         static VERSION: OnceCell<String> = OnceCell::const_new();
-        let ask = || self.output(self.invoke(&["version", "--short"]));
-        Ok(VERSION.get_or_try_init(ask).await?.starts_with("v3."))
+        let version = VERSION.get_or_try_init(|| self.output(self.invoke(&["version", "--short"])));
+        Ok(version.await?.starts_with("v3."))
     }
 
     /// Creates a directory of plugins that has the post-renderer, and the user's plugins, which may download the chart.

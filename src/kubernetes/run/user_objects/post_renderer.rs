@@ -15,18 +15,19 @@ pub(super) const SUBCOMMAND: &str = "post-render";
 
 /// Copies YAML documents from stdin to stdout, and confines their cluster-scoped objects to the run of `owner`.
 pub fn post_render(owner: &Owner) -> ExitCode {
-    let copy = || -> Result<(), BoxError> {
-        let confined = confine_documents(owner, &io::read_to_string(io::stdin())?)?;
-        io::stdout().write_all(confined.as_bytes())?;
-        Ok(io::stdout().flush()?)
-    };
-    match copy() {
+    match confine_stdin(owner) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             drop(writeln!(io::stderr(), "{error}"));
             ExitCode::FAILURE
         }
     }
+}
+
+fn confine_stdin(owner: &Owner) -> Result<(), BoxError> {
+    let confined = confine_documents(owner, &io::read_to_string(io::stdin())?)?;
+    io::stdout().write_all(confined.as_bytes())?;
+    Ok(io::stdout().flush()?)
 }
 
 /// Confines the objects in `text`. A document that needs no change keeps its text.
@@ -40,7 +41,9 @@ fn confine_documents(owner: &Owner, text: &str) -> Result<String, BoxError> {
     let mut output = String::new();
     for (document, objects) in documents {
         let mut confined = objects.clone();
-        confined.iter_mut().for_each(|object| owner.confine(object, &names));
+        for object in &mut confined {
+            owner.confine(object, &names);
+        }
         if confined == objects {
             output.push_str(&document);
             continue;

@@ -68,7 +68,8 @@ impl Releases {
     /// Checks that the cluster knows the kinds of the release's objects, and that all of them will be removed with the
     /// run.
     pub(super) async fn check(&self, env: &Environment, kinds: &Kinds, release: &Release) -> Result<(), InfraError> {
-        let (namespace, release) = (&env.scope.namespace, &self.with_pinned_chart(release));
+        let namespace = &env.scope.namespace;
+        let release = &self.with_pinned_chart(release);
         let mut helm = Helm {
             env,
             release,
@@ -81,18 +82,17 @@ impl Releases {
         };
         let is_local = env.cluster.provider != Provider::Existing;
         let objects = parse(&text)?;
-        let cluster_scoped = find_cluster_scoped(&objects, kinds, namespace, is_local)?;
+        let mut cluster_scoped = find_cluster_scoped(&objects, kinds, namespace, is_local)?;
         if cluster_scoped.is_empty() {
-            return failure.map_or_else(|| check_namespaced(&objects, kinds, namespace), Err);
+            return match failure {
+                Some(failure) => Err(failure),
+                None => check_namespaced(&objects, kinds, namespace),
+            };
         }
         let owner = read_owner(env).await?;
         helm.owner = Some(&owner);
         let confined = parse(&helm.dry_run().await?)?;
-        let cluster_scoped = [
-            cluster_scoped,
-            find_cluster_scoped(&confined, kinds, namespace, is_local)?,
-        ]
-        .concat();
+        cluster_scoped.extend(find_cluster_scoped(&confined, kinds, namespace, is_local)?);
         check_confined(&confined, &owner, &Names::of(cluster_scoped))?;
         check_namespaced(&confined, kinds, namespace)?;
         lock(&self.owners).insert(release.name.clone(), owner);
@@ -134,7 +134,8 @@ fn find_cluster_scoped<'a>(
     namespace: &str,
     is_local: bool,
 ) -> Result<Vec<&'a Value>, InfraError> {
-    let (mut found, mut refusals) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut refusals = Vec::new();
     for rendered in objects.iter().filter(|one| kinds.is_cluster_scoped(&one.object)) {
         if !is_local {
             refusals.push(rendered.describe());
@@ -146,9 +147,10 @@ fn find_cluster_scoped<'a>(
     if refusals.is_empty() {
         return Ok(found);
     }
-    let rule = match is_local {
-        true => "would affect the cluster outside the run",
-        false => "trialnet creates only on a local cluster",
+    let rule = if is_local {
+        "would affect the cluster outside the run"
+    } else {
+        "trialnet creates only on a local cluster"
     };
     let message = format!(
         "the chart has cluster-scoped objects that {rule}: {}",
@@ -192,9 +194,12 @@ fn check_namespaced(objects: &[Rendered], kinds: &Kinds, namespace: &str) -> Res
 async fn read_owner(env: &Environment) -> Result<Owner, InfraError> {
     let namespace = env.scope.namespace.clone();
     let found = env.api.get::<Namespace>(None, &namespace).await?;
-    let missing = || InfraError::new(InfraCode::ObjectMissing, format!("the namespace {namespace} is gone"));
+    let Some(uid) = found.and_then(|found| found.uid()) else {
+        let message = format!("the namespace {namespace} is gone");
+        return Err(InfraError::new(InfraCode::ObjectMissing, message));
+    };
     Ok(Owner {
-        uid: found.and_then(|found| found.uid()).ok_or_else(missing)?,
+        uid,
         run: env.options.run_id.clone(),
         namespace,
     })
