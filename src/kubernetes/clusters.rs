@@ -124,37 +124,38 @@ struct Member {
 impl Clusters {
     fn new(placement: Placement<'_>, options: &KubernetesOptions, records: &mpsc::UnboundedSender<Record>) -> Self {
         let contexts = placement.contexts();
-        let index_of = |node: &NodeName| {
-            contexts
-                .iter()
-                .position(|context| *context == placement.context_of(node))
-        };
-        let member = |(index, context): (usize, &Option<&str>)| {
-            let mut options = options_in(*context, placement, options.clone());
+        let mut members = Vec::new();
+        let mut indices = BTreeMap::new();
+        let mut groups = BTreeMap::new();
+        for (index, &context) in contexts.iter().enumerate() {
+            for node in placement.network.target_names() {
+                if placement.context_of(node) == context {
+                    indices.insert(node.clone(), index);
+                }
+            }
+            for group in &options.settings.deployed {
+                if let Some(node) = group.nodes.first()
+                    && placement.context_of(node) == context
+                {
+                    groups.insert(group.name.clone(), index);
+                }
+            }
+            let mut options = options_in(context, placement, options.clone());
             let directory = (index > 0).then(|| options.run_dir.join(format!("cluster-{}", index + 1)));
             if let Some(directory) = &directory {
                 options.run_id = member_run_id(&options.run_id, index);
                 options.run_dir.clone_from(directory);
             }
-            Member {
+            members.push(Member {
                 context: context.map(str::to_owned),
                 backend: Kubernetes::new(options, records.clone()),
                 directory,
-            }
-        };
+            });
+        }
         Self {
-            members: contexts.iter().enumerate().map(member).collect(),
-            indices: placement
-                .network
-                .target_names()
-                .filter_map(|node| Some((node.clone(), index_of(node)?)))
-                .collect(),
-            groups: options
-                .settings
-                .deployed
-                .iter()
-                .filter_map(|group| Some((group.name.clone(), index_of(group.nodes.first()?)?)))
-                .collect(),
+            members,
+            indices,
+            groups,
             exposes_all_ports: placement.required_node_ports() == NodePorts::All,
             exposed_ports: Mutex::default(),
         }
@@ -187,6 +188,14 @@ impl Clusters {
     }
 }
 
+/// Creates a cluster's `directory`. Each cluster has its own objects and events, but the logs of all nodes are in one
+/// directory.
+fn create_cluster_directory(directory: &Path) -> std::io::Result<()> {
+    fs_err::create_dir_all(directory.with_file_name("logs"))?;
+    fs_err::create_dir(directory)?;
+    fs_err::os::unix::fs::symlink("../logs", directory.join("logs"))
+}
+
 impl Deployer for Clusters {
     fn run_dir(&self) -> Option<&Path> {
         self.members.first()?.backend.run_dir()
@@ -195,11 +204,8 @@ impl Deployer for Clusters {
     fn prepare_environment(&self) -> BoxFuture<'_, Result<(), InfraError>> {
         Box::pin(async move {
             for directory in self.members.iter().filter_map(|member| member.directory.as_ref()) {
-                // Each cluster has its own objects and events, but the logs of all nodes are in one directory.
-                let created = fs_err::create_dir_all(directory.with_file_name("logs"))
-                    .and_then(|()| fs_err::create_dir(directory))
-                    .and_then(|()| fs_err::os::unix::fs::symlink("../logs", directory.join("logs")));
-                created.context(InfraCode::RunDirectory, "cannot create a cluster's directory")?;
+                create_cluster_directory(directory)
+                    .context(InfraCode::RunDirectory, "cannot create a cluster's directory")?;
             }
             self.on_each(|_, cluster| cluster.prepare_environment()).await.map(drop)
         })
@@ -291,11 +297,12 @@ impl Deployer for Clusters {
     }
 
     fn pending_reason(&self) -> String {
-        let describe = |Member { context, backend, .. }: &Member| {
+        let mut reasons = Vec::new();
+        for Member { context, backend, .. } in &self.members {
             let context = context.as_deref().unwrap_or("the default cluster");
-            format!("in {context}, {}", backend.pending_reason())
-        };
-        self.members.iter().map(describe).join("; ")
+            reasons.push(format!("in {context}, {}", backend.pending_reason()));
+        }
+        reasons.join("; ")
     }
 
     fn exhausted_resource(&self) -> BoxFuture<'_, Option<InfraError>> {
@@ -317,14 +324,16 @@ impl Deployer for Clusters {
     fn destroy(&self, teardown: Teardown) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
             let removals = self.members.iter().map(|member| member.backend.destroy(teardown));
-            let left = join_all(removals.collect_vec()).await.into_iter().zip(&self.members);
-            let describe = |(left, member): (Vec<String>, &Member)| {
-                let prefix = (member.context.as_ref()).map_or_default(|context| format!("context {context}: "));
-                left.iter()
-                    .map(|resource| format!("{prefix}{resource}"))
-                    .collect::<Vec<_>>()
-            };
-            left.flat_map(describe).collect()
+            let results = join_all(removals.collect_vec()).await;
+            let mut left = Vec::new();
+            for (member, resources) in self.members.iter().zip(results) {
+                let prefix = member
+                    .context
+                    .as_ref()
+                    .map_or_default(|context| format!("context {context}: "));
+                left.extend(resources.iter().map(|resource| format!("{prefix}{resource}")));
+            }
+            left
         })
     }
 }

@@ -33,15 +33,23 @@ pub(crate) fn command() -> &'static str {
 
 /// Follows `runtime.GetDefault` and `cluster.DetectNodeProvider` in kind.
 fn detect(selected: Option<&str>, read_version: impl Fn(&str) -> Option<String>) -> &'static str {
-    let is_installed = |(name, prefix): &(&str, &str)| read_version(name).is_some_and(|text| text.starts_with(prefix));
-    let selected = SELECTABLE.into_iter().find(|name| selected == Some(name));
-    let detected = || DETECTABLE.into_iter().find(is_installed).map(|(name, _)| name);
-    selected.or_else(detected).unwrap_or("docker")
+    if let Some(name) = SELECTABLE.into_iter().find(|name| selected == Some(name)) {
+        return name;
+    }
+    for (name, prefix) in DETECTABLE {
+        if read_version(name).is_some_and(|text| text.starts_with(prefix)) {
+            return name;
+        }
+    }
+    "docker"
 }
 
 fn read_version(engine: &str) -> Option<String> {
     let output = Command::new(engine).arg("-v").stdin(Stdio::null()).output().ok()?;
-    (output.status.success()).then(|| String::from_utf8_lossy_owned(output.stdout))
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy_owned(output.stdout))
 }
 
 /// A container, as `inspect` describes it.
@@ -86,13 +94,9 @@ pub(crate) async fn inspect(engine: &str, name: &str) -> Result<Container, Comma
 /// Returns the SHA-256 that identifies `image` in the host's container engine; `None` if that does not have it.
 pub async fn read_image_id(image: &str) -> Option<String> {
     let engine = trialnet_tasks::spawn_blocking(command).await.ok()?;
-    let printed = Invocation::new(
-        engine,
-        &["image", "inspect", "--format", "{{.Id}}", "--", image],
-        TIMEOUT,
-    )
-    .output();
-    Some(printed.await.ok()?.trim().trim_prefix("sha256:").to_owned())
+    let args = ["image", "inspect", "--format", "{{.Id}}", "--", image];
+    let printed = Invocation::new(engine, &args, TIMEOUT).output().await.ok()?;
+    Some(printed.trim().trim_prefix("sha256:").to_owned())
 }
 
 #[cfg(test)]

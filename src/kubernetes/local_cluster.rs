@@ -65,7 +65,10 @@ pub(super) const MARKINGS: [Marking; 3] = [
 impl Marking {
     /// Returns whether `container` is a cluster node, as opposed to a load balancer or a registry.
     pub(super) fn runs_pods(&self, container: &Container) -> bool {
-        (self.roles).is_none_or(|(label, roles)| container.label(label).is_some_and(|role| roles.contains(&role)))
+        let Some((label, roles)) = self.roles else {
+            return true;
+        };
+        container.label(label).is_some_and(|role| roles.contains(&role))
     }
 }
 
@@ -128,25 +131,31 @@ pub(super) fn verify(context: &Context) -> Result<LocalCluster, NotLocal> {
         return Err(NotLocal::OtherHost);
     }
     // Uses a separate thread, because the caller may or may not be inside a runtime.
-    let search = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(Box::pin(search(Programs::installed(), context)))
-    };
-    let found = std::thread::scope(|scope| scope.spawn(search).join());
+    let found = std::thread::scope(|scope| scope.spawn(|| search_blocking(context)).join());
     found.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn search_blocking(context: &Context) -> Result<LocalCluster, NotLocal> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(Box::pin(search(Programs::installed(), context)))
 }
 
 async fn search(programs: Programs<'_>, context: &Context) -> Result<LocalCluster, NotLocal> {
     let (host, port) = host_and_port(&context.server);
     let mut failures = Vec::new();
-    let containers = inspect_running_containers(programs.engine).await;
-    let containers = containers.map_err(|error| failures.push(error)).unwrap_or_default();
-    let mut found = containers.iter().find_map(|one| match_container(one, &host, port));
+    let mut found = None;
+    match inspect_running_containers(programs.engine).await {
+        Ok(containers) => found = containers.iter().find_map(|one| match_container(one, &host, port)),
+        Err(error) => failures.push(error),
+    }
     if found.is_none() && context.has_minikube_extension() {
-        let listed = run("minikube", &["profile", "list", "--light", "--output", "json"]).await;
-        let listed = listed.map_err(|error| failures.push(error)).unwrap_or_default();
-        let listed: Value = serde_json::from_str(&listed).unwrap_or_default();
-        found = items(&listed["valid"]).find_map(|one| match_profile(one, &host, port));
+        match run("minikube", &["profile", "list", "--light", "--output", "json"]).await {
+            Ok(listed) => {
+                let listed: Value = serde_json::from_str(&listed).unwrap_or_default();
+                found = items(&listed["valid"]).find_map(|one| match_profile(one, &host, port));
+            }
+            Err(error) => failures.push(error),
+        }
     }
     if let Some(found) = found {
         return Ok(found);
@@ -169,8 +178,10 @@ async fn run(binary: &str, args: &[&str]) -> Result<String, CommandError> {
 
 /// Inspects the running containers that have one of the [`MARKINGS`].
 async fn inspect_running_containers(engine: &str) -> Result<Vec<Container>, CommandError> {
-    let list = async |label| container_engine::list(engine, &["--filter", &format!("label={label}")]).await;
-    let names = try_join_all(MARKINGS.map(|marking| list(marking.cluster_label))).await?;
+    let listings = MARKINGS.map(|marking| async move {
+        container_engine::list(engine, &["--filter", &format!("label={}", marking.cluster_label)]).await
+    });
+    let names = try_join_all(listings).await?;
     // One call each, since a container of another cluster may be removed in the meantime.
     let inspections = names
         .iter()
@@ -197,8 +208,12 @@ async fn is_docker_desktop(docker: &str, context: &Context) -> bool {
 /// Returns whether `context` accepts only the API server in the VM of Rancher Desktop on this host.
 async fn is_rancher_desktop(rdctl: &str, context: &Context) -> bool {
     let key = "certificate-authority-data:";
-    let line = run(rdctl, &["shell", "sudo", "grep", key, RANCHER_DESKTOP_KUBECONFIG]).await;
-    line.is_ok_and(|line| (line.trim().strip_prefix(key)).is_some_and(|data| context.trusts_only(data.trim())))
+    let Ok(line) = run(rdctl, &["shell", "sudo", "grep", key, RANCHER_DESKTOP_KUBECONFIG]).await else {
+        return false;
+    };
+    line.trim()
+        .strip_prefix(key)
+        .is_some_and(|data| context.trusts_only(data.trim()))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -207,13 +222,17 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns whether a connection to `host` goes to this host's loopback interface.
 fn is_loopback(host: &str) -> bool {
-    host == "localhost" || (host.parse()).is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
+    host == "localhost"
+        || host
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
 /// Returns the cluster that `container` belongs to, if it serves the API at `host:port`.
 fn match_container(container: &Container, host: &str, port: u16) -> Option<LocalCluster> {
-    let with_name = |marking: Marking| Some((container.label(marking.cluster_label)?, marking));
-    let (name, marking) = MARKINGS.into_iter().find_map(with_name)?;
+    let (name, marking) = MARKINGS
+        .into_iter()
+        .find_map(|marking| Some((container.label(marking.cluster_label)?, marking)))?;
     serves_api(container, &marking, host, port).then(|| LocalCluster {
         provider: marking.provider,
         name: name.to_owned(),
@@ -223,22 +242,25 @@ fn match_container(container: &Container, host: &str, port: u16) -> Option<Local
 /// Returns whether `host:port` is an address of `container`, or the API server port that it publishes.
 fn serves_api(container: &Container, marking: &Marking, host: &str, port: u16) -> bool {
     let settings = &container.0["NetworkSettings"];
-    let is_bound = |binding: &Value| {
-        let covers_host = match binding["HostIp"].as_str().unwrap_or_default() {
-            "" | "0.0.0.0" | "::" => is_loopback(host),
-            ip @ ("127.0.0.1" | "::1") => host == ip || host == "localhost",
-            ip => host == ip,
-        };
-        covers_host && binding["HostPort"].as_str() == Some(&port.to_string())
-    };
-    let ports = settings["Ports"].as_object().into_iter().flatten();
-    let is_published = ports
-        .filter(|(inner, _)| marking.api_port.is_none_or(|api_port| *inner == api_port))
-        .any(|(_, bindings)| items(bindings).any(is_bound));
+    for (inner, bindings) in settings["Ports"].as_object().into_iter().flatten() {
+        let is_api_port = marking.api_port.is_none_or(|api_port| inner == api_port);
+        if is_api_port && items(bindings).any(|binding| is_bound_to(binding, host, port)) {
+            return true;
+        }
+    }
     let mut networks = settings["Networks"].as_object().into_iter().flatten();
-    is_published
-        || container.name() == host
+    container.name() == host
         || networks.any(|(_, network)| network["IPAddress"] == host || network["GlobalIPv6Address"] == host)
+}
+
+/// Returns whether the `binding` of a published port accepts connections to `host:port`.
+fn is_bound_to(binding: &Value, host: &str, port: u16) -> bool {
+    let covers_host = match binding["HostIp"].as_str().unwrap_or_default() {
+        "" | "0.0.0.0" | "::" => is_loopback(host),
+        ip @ ("127.0.0.1" | "::1") => host == ip || host == "localhost",
+        ip => host == ip,
+    };
+    covers_host && binding["HostPort"].as_str() == Some(&port.to_string())
 }
 
 /// Returns the cluster of a `profile` from `minikube profile list`, if its API server is at `host:port`.
@@ -249,8 +271,10 @@ fn match_profile(profile: &Value, host: &str, port: u16) -> Option<LocalCluster>
         return None;
     }
     let is_virtual_ip = config["KubernetesConfig"]["APIServerHAVIP"] == host;
-    let serves = |node: &Value| node["Port"] == port && (is_virtual_ip || node["IP"] == host);
-    items(&config["Nodes"]).any(serves).then_some(LocalCluster {
+    if !items(&config["Nodes"]).any(|node| node["Port"] == port && (is_virtual_ip || node["IP"] == host)) {
+        return None;
+    }
+    Some(LocalCluster {
         provider: Provider::Minikube,
         name: profile["Name"].as_str()?.to_owned(),
     })

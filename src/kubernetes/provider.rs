@@ -51,10 +51,10 @@ impl Flags {
     #[must_use]
     pub fn shared_namespace<'a>(&'a self, settings: &'a Kubernetes) -> Option<&'a str> {
         // A new cluster has no namespace to share.
-        self.namespace
-            .as_deref()
-            .or(settings.namespace.as_deref())
-            .filter(|_| !self.create)
+        if self.create {
+            return None;
+        }
+        self.namespace.as_deref().or(settings.namespace.as_deref())
     }
 
     /// Returns whether `cluster` is the one that has been created for the run's suite.
@@ -104,7 +104,8 @@ pub async fn choose_async(settings: &Kubernetes, flags: &Flags) -> Result<Cluste
         return created::plan(settings, flags);
     }
     let selection = Selection::new(settings, flags);
-    let (settings, flags) = (settings.clone(), flags.clone());
+    let settings = settings.clone();
+    let flags = flags.clone();
     let query = async move {
         let chosen = tasks::spawn_blocking(move || choose(&settings, &flags)).await;
         chosen.context(InfraCode::Internal, "cannot choose a cluster")?
@@ -153,23 +154,12 @@ fn choose_with(settings: &Kubernetes, flags: &Flags, verify: Verify) -> Result<C
     } else {
         (settings.cluster.as_ref(), settings.context.clone())
     };
-    let of_cluster = || {
-        Some(match provider {
-            Some(Provider::Minikube) => cluster?.clone(),
-            Some(Provider::Kind) => format!("kind-{}", cluster?),
-            Some(Provider::K3d) => format!("k3d-{}", cluster?),
-            // The application has one cluster, and its context has the application's name.
-            Some(desktop @ (Provider::DockerDesktop | Provider::RancherDesktop)) => desktop.as_str().to_owned(),
-            Some(Provider::Existing) => return None,
-            None => context_of_cluster(&kubeconfig, cluster?),
-        })
-    };
-    let current = || kubeconfig.current_context.clone();
-    let context = named.or_else(of_cluster).or_else(current).ok_or_else(|| {
+    let context = named.or_else(|| context_of_cluster(&kubeconfig, provider, cluster.map(String::as_str)));
+    let Some(context) = context.or_else(|| kubeconfig.current_context.clone()) else {
         let contexts = kubeconfig::list_contexts(&kubeconfig);
         let help = format!("select one with --context{contexts}, or let trialnet create a kind cluster with --create");
-        InfraError::new(InfraCode::ClusterConfig, "the kubeconfig has no current context").with_help(help)
-    })?;
+        return Err(InfraError::new(InfraCode::ClusterConfig, "the kubeconfig has no current context").with_help(help));
+    };
     let resolved = Context::resolve(&kubeconfig, &context)?;
     let server = resolved.server.to_string().trim_end_matches('/').to_owned();
     let local = match verify(&resolved) {
@@ -227,16 +217,31 @@ fn guess_provider(name: &str, context: &Context) -> Provider {
     }
 }
 
+/// Returns the context that a `provider` and the `name` of a local cluster select; `None` if they select none.
+fn context_of_cluster(kubeconfig: &Kubeconfig, provider: Option<Provider>, name: Option<&str>) -> Option<String> {
+    match provider {
+        Some(Provider::Minikube) => Some(name?.to_owned()),
+        Some(Provider::Kind) => Some(format!("kind-{}", name?)),
+        Some(Provider::K3d) => Some(format!("k3d-{}", name?)),
+        // The application has one cluster, and its context has the application's name.
+        Some(desktop @ (Provider::DockerDesktop | Provider::RancherDesktop)) => Some(desktop.as_str().to_owned()),
+        Some(Provider::Existing) => None,
+        None => Some(guess_context(kubeconfig, name?)),
+    }
+}
+
 /// Returns the context of the local cluster `name` whose type is not given: that of a kind cluster, a minikube profile
 /// or a k3d cluster, whichever the kubeconfig has first. It is kind's if there is none.
-fn context_of_cluster(kubeconfig: &Kubeconfig, name: &str) -> String {
-    let resolve = |context: &str| Context::resolve(kubeconfig, context);
-    let (of_kind, of_k3d) = (format!("kind-{name}"), format!("k3d-{name}"));
-    if resolve(&of_kind).is_ok() {
+fn guess_context(kubeconfig: &Kubeconfig, name: &str) -> String {
+    let of_kind = format!("kind-{name}");
+    let of_k3d = format!("k3d-{name}");
+    if Context::resolve(kubeconfig, &of_kind).is_ok() {
         of_kind
-    } else if resolve(name).is_ok_and(|context| guess_provider(name, &context) == Provider::Minikube) {
+    } else if let Ok(context) = Context::resolve(kubeconfig, name)
+        && guess_provider(name, &context) == Provider::Minikube
+    {
         name.to_owned()
-    } else if resolve(&of_k3d).is_ok() {
+    } else if Context::resolve(kubeconfig, &of_k3d).is_ok() {
         of_k3d
     } else {
         of_kind

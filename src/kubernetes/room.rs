@@ -78,8 +78,9 @@ pub async fn free_room(settings: &Kubernetes, flags: &Flags) -> Option<ClusterRo
 
 /// Limits `free` to what a quota has left. Ignores a quota with scopes, which may not cover the run's pods.
 fn cap(free: ResourceAmount, quota: &ResourceQuota) -> ResourceAmount {
-    let has_scopes = (quota.spec.iter()).any(|spec| spec.scopes.is_some() || spec.scope_selector.is_some());
-    if has_scopes {
+    if let Some(spec) = &quota.spec
+        && (spec.scopes.is_some() || spec.scope_selector.is_some())
+    {
         return free;
     }
     ResourceAmount {

@@ -34,15 +34,11 @@ const MIN_ABANDONED_AGE: Duration = Duration::from_secs(600);
 /// Chooses the name and settings of the kind cluster for `--create`, without creating it. That is the suite's
 /// cluster, if it has one with the right node image.
 pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, InfraError> {
-    let conflict = |other: &str| {
-        let message = format!("--create makes trialnet create its own kind cluster, but {other} is also set");
-        Err(InfraError::new(InfraCode::ClusterConfig, message).with_help("remove --create or that setting"))
-    };
     if flags.provider.or(settings.provider).unwrap_or(Provider::Kind) != Provider::Kind {
-        return conflict("a different provider");
+        return Err(conflict_with("a different provider"));
     }
     if flags.context.is_some() || flags.cluster.is_some() {
-        return conflict("a context or cluster");
+        return Err(conflict_with("a context or cluster"));
     }
     let node_image = settings.node_image.clone().or_else(env::node_image);
     if let Some(cluster) = &flags.suite_cluster
@@ -63,6 +59,11 @@ pub(super) fn plan(settings: &Kubernetes, flags: &Flags) -> Result<Cluster, Infr
     })
 }
 
+fn conflict_with(setting: &str) -> InfraError {
+    let message = format!("--create makes trialnet create its own kind cluster, but {setting} is also set");
+    InfraError::new(InfraCode::ClusterConfig, message).with_help("remove --create or that setting")
+}
+
 impl Cluster {
     /// Creates the kind cluster if `--create` was given, and waits until its control plane is ready. The kind process
     /// is tagged with the run ID `run`, so that the reaper can kill it if trialnet dies.
@@ -73,7 +74,8 @@ impl Cluster {
         if !self.created {
             return Ok(());
         }
-        let (name, kubeconfig) = (&self.name, kubeconfig_of(&self.name)?.display().to_string());
+        let name = &self.name;
+        let kubeconfig = kubeconfig_of(name)?.display().to_string();
         let mut args = vec!["create", "cluster", "--name", name, "--kubeconfig", &kubeconfig];
         args.push("--wait=180s");
         args.extend(self.node_image.iter().flat_map(|image| ["--image", image]));
@@ -117,8 +119,10 @@ async fn query_kind(args: &[&str]) -> Result<String, CommandError> {
 /// Lists the kind clusters created by `--create`, as (name, creation time). Empty if kind is not installed.
 pub async fn list_created() -> Vec<(String, SystemTime)> {
     let listed = query_kind(&["get", "clusters"]).await.unwrap_or_default();
-    let with_time = |name: &str| Some((name.to_owned(), created_at(name)?));
-    listed.lines().filter_map(with_time).collect()
+    listed
+        .lines()
+        .filter_map(|name| Some((name.to_owned(), created_at(name)?)))
+        .collect()
 }
 
 /// Returns whether a kind cluster created by `--create` is no longer used.
@@ -178,12 +182,11 @@ pub async fn delete_created(name: &str) -> Result<(), InfraError> {
 async fn delete_until(name: &str, kubeconfig: &str, settled: Instant) -> Result<(), CommandError> {
     // An explicit kubeconfig keeps kind from modifying the user's own.
     let args = ["delete", "cluster", "--name", name, "--kubeconfig", kubeconfig];
-    let delete = || Invocation::new("kind", &args, DELETE_TIMEOUT).output();
-    delete().await?;
+    Invocation::new("kind", &args, DELETE_TIMEOUT).output().await?;
     while Instant::now() < settled {
         tokio::time::sleep(POLL_INTERVAL).await;
         if !query_kind(&["get", "nodes", "--name", name]).await?.trim().is_empty() {
-            delete().await?;
+            Invocation::new("kind", &args, DELETE_TIMEOUT).output().await?;
         }
     }
     Ok(())

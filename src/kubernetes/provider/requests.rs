@@ -42,7 +42,8 @@ pub async fn supported_version(client: &Client, timeout: impl Into<Limit>) -> Re
     if parse_version(&info).is_none_or(|version| version >= MIN_VERSION) {
         return Ok(info);
     }
-    let ((major, minor), found) = (MIN_VERSION, &info.git_version);
+    let (major, minor) = MIN_VERSION;
+    let found = &info.git_version;
     let message = format!("the cluster runs Kubernetes {found}, but trialnet needs {major}.{minor} or later");
     let help = "upgrade the cluster, or select another one with --context";
     Err(InfraError::new(InfraCode::ClusterVersion, message).with_help(help))
@@ -51,12 +52,13 @@ pub async fn supported_version(client: &Client, timeout: impl Into<Limit>) -> Re
 /// Returns the major and minor version. Vendors append to the numbers, as in `30+` and `v1.29.4-eks-036c24b`. A build
 /// from source may have only `gitVersion`, or the placeholder `v0.0.0`.
 fn parse_version(info: &Info) -> Option<(u32, u32)> {
-    let parse = |text: &str| {
-        let mut numbers = text.trim_start_matches('v').split(|c: char| !c.is_ascii_digit());
-        let version = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
-        (version != (0, 0)).then_some(version)
-    };
-    parse(&format!("{}.{}", info.major, info.minor)).or_else(|| parse(&info.git_version))
+    parse_major_minor(&format!("{}.{}", info.major, info.minor)).or_else(|| parse_major_minor(&info.git_version))
+}
+
+fn parse_major_minor(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.trim_start_matches('v').split(|c: char| !c.is_ascii_digit());
+    let version = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
+    (version != (0, 0)).then_some(version)
 }
 
 /// Resolves with an error once there has been no API server at the address for `threshold`. A slow one does not count.
@@ -97,7 +99,8 @@ pub(crate) async fn with_retries<T, F>(timeout: impl Into<Limit>, request: impl 
 where
     F: Future<Output = kube::Result<T>>,
 {
-    let (timeout, mut last) = (timeout.into(), None);
+    let timeout = timeout.into();
+    let mut last = None;
     let retrying = request
         .retry(std::iter::repeat(RETRY_DELAY))
         .when(is_transient)
