@@ -11,6 +11,7 @@ mod failure;
 pub mod inspect;
 pub mod logs;
 pub mod port_forward;
+pub(crate) mod refusal;
 pub mod storage;
 pub mod watch;
 
@@ -151,16 +152,9 @@ impl Api {
     /// # Errors
     /// The first failure, which stops the operation.
     pub async fn apply(&self, objects: &[Manifest]) -> Result<(), InfraError> {
-        // A pod that is created before its ConfigMap waits for the kubelet's next retry, and one that is created before
-        // the quota is not counted by it.
-        let phase_of = |object: &Manifest| match object.kind() {
-            "Namespace" => 0,
-            _ if object.is_workload() => 2,
-            _ => 1,
-        };
         for phase in 0..3 {
             let mut pending = Vec::new();
-            for object in objects.iter().filter(|object| phase_of(object) == phase) {
+            for object in objects.iter().filter(|object| apply_phase(object) == phase) {
                 pending.push(async move {
                     match object.kind() {
                         "Namespace" => self.claim(object).await.map(drop),
@@ -176,10 +170,15 @@ impl Api {
 
     /// Creates or updates one object with forced server-side apply, and returns the server's version of it.
     pub(crate) async fn apply_one(&self, object: &Manifest) -> Result<Value, Failure> {
-        let params = PatchParams::apply(MANAGER).force();
-        let request = |path: Path| path.patch(object.name(), &params, &Patch::Apply(&object.value));
+        let body = self.send_apply(object, &PatchParams::apply(MANAGER).force()).await?;
+        self.decode(&on_object(Verb::Apply, object), &body)
+    }
+
+    async fn send_apply(&self, object: &Manifest, params: &PatchParams) -> Result<Box<RawValue>, Failure> {
         let operation = on_object(Verb::Apply, object);
-        self.decode(&operation, &self.call(&operation, request).await?)
+        let patch = Patch::Apply(&object.value);
+        self.call(&operation, |path| path.patch(object.name(), params, &patch))
+            .await
     }
 
     /// Applies a ResourceQuota that has limits, and waits until its controller has copied them into its status. Until
@@ -204,8 +203,8 @@ impl Api {
     /// If the object would be rejected, or the call fails.
     pub async fn dry_run(&self, object: &Manifest) -> Result<(), Failure> {
         let params = PatchParams::apply(MANAGER).force().dry_run();
-        let request = |path: Path| path.patch(object.name(), &params, &Patch::Apply(&object.value));
-        self.call(&on_object(Verb::Apply, object), request).await.map(drop)
+        self.send_apply(object, &params).await?;
+        Ok(())
     }
 
     /// Creates an object. If it exists, updates it if its labels name the same run, and fails otherwise.
@@ -215,12 +214,14 @@ impl Api {
             Err(failure) if failure.cause == Cause::Conflict => failure,
             done => return done,
         };
-        let request = |path: Path| path.get(object.name(), &GetParams::default());
         let operation = on_object(Verb::Get, object);
-        let body = if_found(self.call(&operation, request).await)?.ok_or(conflict)?;
+        let response = self.call(&operation, |path| path.get(object.name(), &GetParams::default()));
+        let body = if_found(response.await)?.ok_or(conflict)?;
         let existing: Value = self.decode(&operation, &body)?;
-        let same = |label: &str| existing["metadata"]["labels"][label].as_str() == object.label(label);
-        if [objects::MANAGED_BY, objects::RUN].into_iter().all(same) {
+        let labels = &existing["metadata"]["labels"];
+        if labels[objects::MANAGED_BY].as_str() == object.label(objects::MANAGED_BY)
+            && labels[objects::RUN].as_str() == object.label(objects::RUN)
+        {
             return self.apply_one(object).await;
         }
         let message = "an object with this name exists and does not belong to this run; it was not modified";
@@ -233,9 +234,11 @@ impl Api {
     }
 
     async fn post(&self, object: &Manifest, params: &PostParams) -> Result<Value, Failure> {
-        let request = |path: Path| path.create(params, object.value.to_string().into_bytes());
         let operation = on_object(Verb::Create, object);
-        self.decode(&operation, &self.call(&operation, request).await?)
+        let response = self.call(&operation, |path| {
+            path.create(params, object.value.to_string().into_bytes())
+        });
+        self.decode(&operation, &response.await?)
     }
 
     /// Gets an object; `None` if it does not exist. `namespace` is `None` for cluster-scoped objects.
@@ -258,10 +261,7 @@ impl Api {
         namespace: Option<&str>,
         name: &str,
     ) -> Result<Option<K>, Failure> {
-        match self.get(namespace, name).await {
-            Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
-            found => found,
-        }
+        Ok(if_allowed(self.get(namespace, name).await)?.flatten())
     }
 
     /// Lists the objects in a namespace (`None`: the whole cluster) that match a label selector. An empty selector
@@ -318,32 +318,32 @@ impl Api {
             field_manager: Some(MANAGER.to_owned()),
             ..PatchParams::default()
         };
-        let request = |path: Path| path.patch(name, &params, &Patch::Merge(patch));
-        Ok(if_found(self.call(&on_kind::<K>(verb, namespace, name), request).await)?.is_some())
+        let operation = on_kind::<K>(verb, namespace, name);
+        let response = self.call(&operation, |path| path.patch(name, &params, &Patch::Merge(patch)));
+        Ok(if_found(response.await)?.is_some())
     }
 
     /// Deletes or evicts a pod. The request names the pod's UID, so it cannot affect a later pod of the same name.
     pub(crate) async fn remove_pod(&self, pod: &watch::Pod, how: Removal) -> Result<(), Failure> {
-        let whole_seconds = |grace: Ms| u32::try_from(grace.0.div_ceil(1000)).unwrap_or(u32::MAX).max(1);
-        let delete = async |grace_period_seconds| {
-            let params = DeleteParams {
-                grace_period_seconds,
-                ..only_if(Some(pod.uid.clone()), None)
-            };
-            self.delete::<Pod>(Some(&pod.namespace), &pod.name, &params)
-                .await
-                .map(drop)
-        };
         let removed = match how {
             Removal::Evict => self.evict(&pod.namespace, &pod.name, &pod.uid).await,
-            Removal::Delete { grace } => delete(grace.map(whole_seconds)).await,
-            Removal::Force => delete(Some(0)).await,
+            Removal::Delete { grace } => self.delete_pod(pod, grace.map(grace_seconds)).await,
+            Removal::Force => self.delete_pod(pod, Some(0)).await,
         };
         match removed {
             // An attempt whose response was lost has removed the pod.
             Err(failure) if failure.was_retried && matches!(failure.cause, Cause::Conflict | Cause::Missing) => Ok(()),
             removed => removed,
         }
+    }
+
+    async fn delete_pod(&self, pod: &watch::Pod, grace_period_seconds: Option<u32>) -> Result<(), Failure> {
+        let params = DeleteParams {
+            grace_period_seconds,
+            ..only_if(Some(pod.uid.clone()), None)
+        };
+        self.delete::<Pod>(Some(&pod.namespace), &pod.name, &params).await?;
+        Ok(())
     }
 
     /// Evicts the pod with this name and UID.
@@ -359,11 +359,11 @@ impl Api {
             "metadata": { "name": pod, "namespace": namespace },
             "deleteOptions": { "preconditions": { "uid": uid } },
         });
-        let request =
-            |path: Path| path.create_subresource("eviction", pod, &PostParams::default(), body.to_string().into());
-        self.call(&on_kind::<Pod>(Verb::Evict, Some(namespace), pod), request)
-            .await
-            .map(drop)
+        let operation = on_kind::<Pod>(Verb::Evict, Some(namespace), pod);
+        let response = self.call(&operation, |path| {
+            path.create_subresource("eviction", pod, &PostParams::default(), body.to_string().into())
+        });
+        response.await.map(drop)
     }
 
     /// Parses the body of a response. It stays text until here, so that this shares the parsers of kube's watches.
@@ -391,14 +391,13 @@ impl Api {
         operation: &Operation<'_>,
         request: Result<Request<Vec<u8>>, kube::core::request::Error>,
     ) -> Result<Box<RawValue>, Failure> {
-        let failure = |cause, message| operation.failure(self.context(), cause, message);
-        let request = request.map_err(|error| failure(Cause::Invalid, error.to_string()))?;
+        let request = request.map_err(|error| operation.failure(self.context(), Cause::Invalid, error.to_string()))?;
         let _wait = self.waits.begin_request(&operation.action());
         let backoff = ExponentialBuilder::new()
             .with_min_delay(INITIAL_BACKOFF)
             .with_max_delay(MAX_BACKOFF)
             .without_max_times();
-        let (mut retries, mut last) = (0, None);
+        let mut last = None;
         let mut timeout = FIRST_ATTEMPT_TIMEOUT / 2;
         let attempt = || {
             timeout = MAX_ATTEMPT_TIMEOUT.min(timeout * 2);
@@ -406,21 +405,26 @@ impl Api {
         };
         let retrying = attempt
             .retry(backoff)
-            .adjust(|error, delay| Some(delay?.max(error.retry_after.filter(|wait| *wait < self.limit.duration())?)))
+            .adjust(|error, delay| {
+                // `None` ends the retries: the failure is permanent, or the server asks to wait beyond the limit.
+                let requested = error.retry_after.filter(|wait| *wait < self.limit.duration())?;
+                Some(delay?.max(requested))
+            })
             .notify(|error, delay| {
                 tracing::debug!("{operation}: {}; retrying in {delay:?}", error.message);
-                retries += 1;
                 last = Some((error.cause, error.message.clone()));
             });
         let result = tokio::time::timeout(self.limit.duration(), retrying).await;
         let limit = self.limit;
-        let mut failed = match (result, last) {
+        let was_retried = last.is_some();
+        let (cause, message) = match (result, last) {
             (Ok(Ok(body)), _) => return Ok(body),
-            (Ok(Err(error)), _) => failure(error.cause, error.message),
-            (Err(_), Some((cause, last))) => failure(cause, format!("{last} (retried until {limit} had passed)")),
-            (Err(_), None) => failure(Cause::Unreachable, format!("no response within {limit}")),
+            (Ok(Err(error)), _) => (error.cause, error.message),
+            (Err(_), Some((cause, last))) => (cause, format!("{last} (retried until {limit} had passed)")),
+            (Err(_), None) => (Cause::Unreachable, format!("no response within {limit}")),
         };
-        failed.was_retried = retries > 0;
+        let mut failed = operation.failure(self.context(), cause, message);
+        failed.was_retried = was_retried;
         Err(failed)
     }
 
@@ -438,8 +442,10 @@ impl Api {
             let bytes = response.into_body().collect_bytes().await?;
             Ok((status, wait, bytes))
         };
-        let late = |_| AttemptError::transient(Cause::Unreachable, format!("no response within {}", Ms::from(timeout)));
-        let response = tokio::time::timeout(timeout, exchange).await.map_err(late)?;
+        let Ok(response) = tokio::time::timeout(timeout, exchange).await else {
+            let message = format!("no response within {}", Ms::from(timeout));
+            return Err(AttemptError::transient(Cause::Unreachable, message));
+        };
         let (status, wait, body) = response.map_err(|error| AttemptError::from_connection(&error))?;
         if !status.is_success() {
             return Err(AttemptError::from_response(verb, status, wait, &body));
@@ -453,6 +459,21 @@ impl Api {
 #[derive(Deserialize)]
 struct List<K> {
     items: Vec<K>,
+}
+
+/// Returns the phase of [`Api::apply`] that an object belongs to. A pod that is created before its ConfigMap waits for
+/// the kubelet's next retry, and one that is created before the quota is not counted by it.
+fn apply_phase(object: &Manifest) -> u8 {
+    match object.kind() {
+        "Namespace" => 0,
+        _ if object.is_workload() => 2,
+        _ => 1,
+    }
+}
+
+/// Rounds a grace period up to whole seconds. The result is at least 1, because 0 would force the deletion.
+fn grace_seconds(grace: Ms) -> u32 {
+    u32::try_from(grace.0.div_ceil(1000)).unwrap_or(u32::MAX).max(1)
 }
 
 fn on_object(verb: Verb, object: &Manifest) -> Operation<'_> {
@@ -490,9 +511,20 @@ fn if_found<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
     }
 }
 
+/// Converts a failure of an API call for which the credentials lack the permission into `Ok(None)`.
+fn if_allowed<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 /// Sets the chain node that `error` is about, unless `node` is `None`.
 pub(crate) fn on_node(error: InfraError, node: Option<NodeName>) -> InfraError {
-    node.into_iter().fold(error, InfraError::on_node)
+    match node {
+        Some(node) => error.on_node(node),
+        None => error,
+    }
 }
 
 /// Returns delete options with preconditions: the object must still have this UID and resource version, where given.
@@ -518,32 +550,35 @@ pub(crate) fn is_schedulable(node: &Node) -> bool {
 
 /// Returns whether a cluster node is neither cordoned nor tainted by Kubernetes itself, as it is when it is not ready.
 pub(crate) fn is_in_service(node: &Node) -> bool {
-    let is_condition = |taint: &Taint| taint.key.starts_with("node.kubernetes.io/");
-    node.spec
-        .iter()
-        .all(|own| own.unschedulable != Some(true) && !own.taints.iter().flatten().any(is_condition))
+    let Some(spec) = &node.spec else { return true };
+    let mut taints = spec.taints.iter().flatten();
+    spec.unschedulable != Some(true) && !taints.any(|taint| taint.key.starts_with("node.kubernetes.io/"))
 }
 
 /// Returns whether a cluster node is not cordoned, and matches the tolerations and the node selector in a pod's `spec`.
 pub(crate) fn accepts_pod(node: &Node, spec: &Value) -> bool {
-    let is_tolerated = |taint: &Taint| {
-        let mut tolerations = spec["tolerations"].as_array().into_iter().flatten();
-        taint.effect == "PreferNoSchedule" || tolerations.any(|toleration| tolerates(toleration, taint))
-    };
-    let mut selector = spec["nodeSelector"].as_object().into_iter().flatten();
-    selector.all(|(key, value)| node.labels().get(key).is_some_and(|own| value == own))
-        && node
-            .spec
-            .iter()
-            .all(|own| own.unschedulable != Some(true) && own.taints.iter().flatten().all(is_tolerated))
+    for (key, value) in spec["nodeSelector"].as_object().into_iter().flatten() {
+        if node.labels().get(key).is_none_or(|own| value != own) {
+            return false;
+        }
+    }
+    let Some(own) = &node.spec else { return true };
+    own.unschedulable != Some(true) && own.taints.iter().flatten().all(|taint| is_tolerated(taint, spec))
+}
+
+/// Returns whether a pod with this `spec` may be scheduled in spite of a `taint`.
+fn is_tolerated(taint: &Taint, spec: &Value) -> bool {
+    let mut tolerations = spec["tolerations"].as_array().into_iter().flatten();
+    taint.effect == "PreferNoSchedule" || tolerations.any(|toleration| tolerates(toleration, taint))
 }
 
 /// Follows `Toleration.ToleratesTaint` in `k8s.io/api/core/v1`.
 fn tolerates(toleration: &Value, taint: &Taint) -> bool {
-    let field = |name: &str| toleration[name].as_str().unwrap_or_default();
-    ["", &taint.effect].contains(&field("effect"))
-        && ["", &taint.key].contains(&field("key"))
-        && (field("operator") == "Exists" || field("value") == taint.value.as_deref().unwrap_or_default())
+    let [effect, key, operator, value] =
+        ["effect", "key", "operator", "value"].map(|name| toleration[name].as_str().unwrap_or_default());
+    (effect.is_empty() || effect == taint.effect)
+        && (key.is_empty() || key == taint.key)
+        && (operator == "Exists" || value == taint.value.as_deref().unwrap_or_default())
 }
 
 /// Returns a cluster node's `kubernetes.io/hostname` label, or its name if it has no such label.
@@ -556,11 +591,17 @@ pub(crate) fn hostname(node: &Node) -> String {
 
 /// Returns a kubectl command line, for use in messages.
 pub(crate) fn kubectl(context: Option<&str>, namespace: Option<&str>, rest: &str) -> String {
-    let context = context.filter(|name| *name != provider::IN_CLUSTER);
-    let context = context.iter().map(|context| format!(" --context {context}"));
-    let namespace = namespace.iter().map(|namespace| format!(" -n {namespace}"));
-    let flags: String = context.chain(namespace).collect();
-    format!("kubectl{flags} {rest}")
+    let mut words = vec!["kubectl"];
+    if let Some(context) = context
+        && context != provider::IN_CLUSTER
+    {
+        words.extend(["--context", context]);
+    }
+    if let Some(namespace) = namespace {
+        words.extend(["-n", namespace]);
+    }
+    words.push(rest);
+    words.join(" ")
 }
 
 #[cfg(test)]

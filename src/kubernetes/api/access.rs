@@ -237,14 +237,22 @@ pub struct MissingPermission {
 }
 
 impl MissingPermission {
+    fn is_namespaced(&self) -> bool {
+        self.permission.scope == Scope::Namespace
+    }
+
     fn is_granted_by(&self, rule: &PolicyRule) -> bool {
-        let has = |list: &[String], item: &str| list.iter().any(|own| own == item || own == "*");
         let (resource, group) = self.permission.resource_and_group();
-        has(&rule.verbs, self.verb)
-            && has(rule.resources.as_deref().unwrap_or_default(), resource)
-            && has(rule.api_groups.as_deref().unwrap_or_default(), group)
+        covers(&rule.verbs, self.verb)
+            && covers(rule.resources.as_deref().unwrap_or_default(), resource)
+            && covers(rule.api_groups.as_deref().unwrap_or_default(), group)
             && rule.resource_names.as_ref().is_none_or(Vec::is_empty)
     }
+}
+
+/// Returns whether a list of an RBAC rule has `item` or the wildcard.
+fn covers(list: &[String], item: &str) -> bool {
+    list.iter().any(|own| own == item || own == "*")
 }
 
 impl std::fmt::Display for MissingPermission {
@@ -346,20 +354,16 @@ pub async fn find_missing(
         }
     }
     let reviews = futures::stream::iter(reviews).buffered(CONCURRENCY);
-    let mut missing = reviews
-        .try_collect::<Vec<_>>()
-        .await?
-        .into_iter()
-        .flatten()
-        .collect_vec();
-    let is_namespaced = |missing: &MissingPermission| missing.permission.scope == Scope::Namespace;
+    let reviewed: Vec<_> = reviews.try_collect().await?;
+    let mut missing = reviewed.into_iter().flatten().collect_vec();
+    // A run gets the permissions of the run role once it has created its namespace.
     if let Activity::Run(namespace) | Activity::EmptyNamespace(namespace) = activity
-        && missing.iter().any(is_namespaced)
+        && missing.iter().any(MissingPermission::is_namespaced)
         && let Some(name) = find_run_role(api, namespace).await?
         && let Some(role) = api.get_if_allowed::<ClusterRole>(None, &name).await?
     {
         let rules = role.rules.unwrap_or_default();
-        missing.retain(|missing| !is_namespaced(missing) || !rules.iter().any(|rule| missing.is_granted_by(rule)));
+        missing.retain(|missing| !missing.is_namespaced() || !rules.iter().any(|rule| missing.is_granted_by(rule)));
     }
     Ok(missing)
 }
@@ -390,9 +394,10 @@ pub fn reject_missing(activity: Activity<'_>, missing: &[MissingPermission]) -> 
         return Ok(());
     }
     let mut help = format!("`trialnet rbac{}` prints a sufficient role", activity.rbac_flags());
-    let creates_namespaces =
-        |missing: &&MissingPermission| (missing.permission.resource, missing.verb) == ("namespaces", "create");
-    if matches!(activity, Activity::Run(_)) && missing.iter().any(creates_namespaces) {
+    let cannot_create_namespaces = missing
+        .iter()
+        .any(|missing| missing.permission.resource == "namespaces" && missing.verb == "create");
+    if matches!(activity, Activity::Run(_)) && cannot_create_namespaces {
         let error = InfraError::new(InfraCode::ClusterForbidden, "the credentials cannot create namespaces");
         return Err(error.with_help(format!("use an existing one with --namespace, or {help}")));
     }
@@ -410,7 +415,10 @@ pub fn reject_missing(activity: Activity<'_>, missing: &[MissingPermission]) -> 
         let verbs = missing.iter().map(|missing| missing.verb).join(", ");
         [verbs.as_str(), resource].into_iter().chain(name).join(" ")
     });
-    let place = (activity.namespace().map(|name| format!(" for the namespace {name}"))).unwrap_or_default();
+    let place = match activity.namespace() {
+        Some(name) => format!(" for the namespace {name}"),
+        None => String::new(),
+    };
     let message = format!("the credentials are missing permissions{place}: {}", entries.join("; "));
     Err(InfraError::new(InfraCode::ClusterForbidden, message).with_help(help))
 }
@@ -432,13 +440,17 @@ async fn is_allowed(api: &Api, permission: Permission, verb: &str, namespace: Op
 fn review(permission: Permission, verb: &str, namespace: Option<&str>) -> Manifest {
     let (path, group) = permission.resource_and_group();
     let (resource, subresource) = path.split_once('/').unzip();
+    let namespace = match permission.scope {
+        Scope::Namespace => namespace,
+        Scope::Cluster | Scope::Optional => None,
+    };
     Manifest::new::<SelfSubjectAccessReview>(json!({ "metadata": {}, "spec": { "resourceAttributes": {
         "group": group,
         "resource": resource.unwrap_or(path),
         "subresource": subresource,
         "verb": verb,
         "name": permission.name,
-        "namespace": namespace.filter(|_| permission.scope == Scope::Namespace),
+        "namespace": namespace,
     } } }))
 }
 
@@ -446,23 +458,31 @@ fn review(permission: Permission, verb: &str, namespace: Option<&str>) -> Manife
 async fn find_run_role(api: &Api, namespace: &str) -> Result<Option<String>, Failure> {
     let review = Manifest::new::<SelfSubjectRulesReview>(json!({ "metadata": {}, "spec": { "namespace": namespace } }));
     let reviewed = api.create(&review).await?;
-    let rules = reviewed["status"]["resourceRules"].as_array().into_iter().flatten();
-    let binding = rules.filter(|rule| {
-        rule["verbs"]
+    for rule in reviewed["status"]["resourceRules"].as_array().into_iter().flatten() {
+        if !rule["verbs"]
             .as_array()
             .is_some_and(|verbs| verbs.contains(&json!("bind")))
-    });
-    let names = binding.flat_map(|rule| rule["resourceNames"].as_array().into_iter().flatten());
-    let mut names = names.filter_map(Value::as_str);
-    Ok(names.find(|name| name.ends_with(RUN_ROLE_SUFFIX)).map(str::to_owned))
+        {
+            continue;
+        }
+        let names = rule["resourceNames"].as_array().into_iter().flatten();
+        let mut names = names.filter_map(Value::as_str);
+        if let Some(name) = names.find(|name| name.ends_with(RUN_ROLE_SUFFIX)) {
+            return Ok(Some(name.to_owned()));
+        }
+    }
+    Ok(None)
+}
+
+async fn controls_namespace(api: &Api, namespace: &str) -> Result<bool, Failure> {
+    is_allowed(api, DELETE_NAMESPACE, "delete", Some(namespace)).await
 }
 
 /// Gives the credentials the run role in a namespace that a run has created, and waits until it is in effect. Does
 /// nothing if they control the namespace already, or have no such role. The binding gets the namespace's `labels`.
 /// Returns whether they control the namespace afterwards.
 pub(crate) async fn bind_run_role(api: &Api, namespace: &str, labels: &Value) -> Result<bool, Failure> {
-    let has_control = || is_allowed(api, DELETE_NAMESPACE, "delete", Some(namespace));
-    if has_control().await? {
+    if controls_namespace(api, namespace).await? {
         return Ok(true);
     }
     let Some(role) = find_run_role(api, namespace).await? else {
@@ -481,7 +501,12 @@ pub(crate) async fn bind_run_role(api: &Api, namespace: &str, labels: &Value) ->
         Err(failure) if matches!(failure.cause, Cause::NamespaceGone | Cause::Missing) => return Ok(false),
         created => created?,
     };
-    let is_in_effect = || async { has_control().await.ok().filter(|allowed| *allowed).ok_or(()) };
+    let is_in_effect = || async {
+        match controls_namespace(api, namespace).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(()),
+        }
+    };
     Ok(is_in_effect.retry(BINDING_RETRIES).await.is_ok())
 }
 

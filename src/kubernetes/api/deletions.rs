@@ -174,18 +174,23 @@ impl Tracker {
         let mut records = Vec::new();
         for event in view.new_events(&mut self.seen_events) {
             let is_earlier = self.attached_at.is_some_and(|attached| event.time < Some(attached));
-            let Some(pod) = view.subject_of(event).filter(|_| !self.stopped && !is_earlier) else {
+            if self.stopped || is_earlier {
+                continue;
+            }
+            let Some(pod) = view.subject_of(event) else {
                 continue;
             };
             if let Some(error) = view.explain_kill(pod, event) {
                 self.detected = true;
                 records.push(error.into());
-            } else if event.warning {
-                records.extend(pod.node.clone().map(|node| Record::PodWarning {
-                    node,
+            } else if event.warning
+                && let Some(node) = &pod.node
+            {
+                records.push(Record::PodWarning {
+                    node: node.clone(),
                     reason: event.reason.clone(),
                     message: event.message.trim().to_owned(),
-                }));
+                });
             }
         }
         records
@@ -200,28 +205,34 @@ impl Tracker {
             if self.stopped || is_replaced || self.expected.contains(&uid) || now.is_some_and(|pod| !is_removed(pod)) {
                 continue;
             }
-            let last = || {
-                let last = view
-                    .deleted_pods
-                    .iter()
-                    .rfind(|pod| pod.metadata.uid.as_ref() == Some(&uid))?;
-                Some(watch::convert_pod((**last).clone(), None))
-            };
             deleted.push(Pod {
                 node: before.node.clone(),
-                ..now.cloned().or_else(last).unwrap_or(before)
+                ..now.cloned().or_else(|| find_deleted(view, &uid)).unwrap_or(before)
             });
         }
-        // A controller deletes a pod that has terminated by itself. That is a consequence and not a cause.
-        let is_live = |pod: &&Pod| pod.is_live() && !is_removed(pod);
-        let is_tracked = |pod: &&Pod| {
-            pod.node.is_some() || pod.is_relay() || !view.is_attached && pod.name == view.scope.pod_name(observer::NAME)
-        };
-        let live = view.pods.values().filter(is_live).filter(is_tracked);
-        self.live = live.map(|pod| (pod.uid.clone(), pod.clone())).collect();
+        for pod in view.pods.values() {
+            // A controller deletes a pod that has terminated by itself. That is a consequence and not a cause.
+            if pod.is_live() && !is_removed(pod) && is_tracked(view, pod) {
+                self.live.insert(pod.uid.clone(), pod.clone());
+            }
+        }
         self.detected |= !deleted.is_empty();
         deleted
     }
+}
+
+/// Returns whether the run depends on `pod`, because it runs a node, a relay or the observer.
+fn is_tracked(view: &NamespaceView, pod: &Pod) -> bool {
+    pod.node.is_some() || pod.is_relay() || !view.is_attached && pod.name == view.scope.pod_name(observer::NAME)
+}
+
+/// Returns the last known state of the deleted pod with this UID.
+fn find_deleted(view: &NamespaceView, uid: &str) -> Option<Pod> {
+    let last = view
+        .deleted_pods
+        .iter()
+        .rfind(|pod| pod.metadata.uid.as_deref() == Some(uid))?;
+    Some(watch::convert_pod((**last).clone(), None))
 }
 
 fn is_removed(pod: &Pod) -> bool {
@@ -248,12 +259,15 @@ fn is_gone(response: Result<Option<impl Kind>, Failure>) -> bool {
 }
 
 fn pod_deleted(pod: &Pod) -> InfraError {
-    let evicted = |(reason, message): &(String, String)| format!("evicted externally ({reason}: {message})");
-    let (code, what) = match (&pod.reason, &pod.disruption) {
+    let code = match (&pod.reason, &pod.disruption) {
         // Only the kubelet sets a reason, and it evicts because resources are exhausted.
-        (Some(cause), _) => (InfraCode::Evicted, evicted(cause)),
-        (None, Some(cause)) => (InfraCode::PodEvicted, evicted(cause)),
-        (None, None) => (InfraCode::PodDeleted, "deleted externally".to_owned()),
+        (Some(_), _) => InfraCode::Evicted,
+        (None, Some(_)) => InfraCode::PodEvicted,
+        (None, None) => InfraCode::PodDeleted,
+    };
+    let what = match pod.reason.as_ref().or(pod.disruption.as_ref()) {
+        Some((reason, message)) => format!("evicted externally ({reason}: {message})"),
+        None => "deleted externally".to_owned(),
     };
     let error = InfraError::new(code, format!("the pod {}/{} was {what}", pod.namespace, pod.name));
     on_node(error, pod.node.clone())

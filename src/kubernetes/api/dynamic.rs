@@ -1,7 +1,7 @@
 //! Reads and changes objects of any kind, including custom resources, with the help of the API server's discovery.
 
 use kube::api::{GetParams, Patch, PatchParams};
-use kube::core::{ApiResource, GroupVersion, Request as Path};
+use kube::core::{ApiResource, GroupVersion};
 use kube::discovery::{ApiCapabilities, Discovery, Scope};
 use serde_json::Value;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -65,22 +65,19 @@ impl Kinds {
     /// # Errors
     /// As [`Self::parse`].
     pub(crate) fn to_manifest(&self, mut value: Value, namespace: &str) -> Result<Manifest, InfraError> {
-        let invalid = |message: String| InfraError::new(InfraCode::ObjectInvalid, message);
         let fields = [&value["apiVersion"], &value["kind"], &value["metadata"]["name"]].map(Value::as_str);
         let [Some(version), Some(kind), Some(name)] = fields else {
             let start = format!("{:.60}", value.to_string());
-            return Err(invalid(format!(
-                "a manifest lacks `apiVersion`, `kind` or `metadata.name`: {start}"
-            )));
+            let message = format!("a manifest lacks `apiVersion`, `kind` or `metadata.name`: {start}");
+            return Err(InfraError::new(InfraCode::ObjectInvalid, message));
         };
         let resource = require_namespaced(self.find_kind(&value), &format!("{kind} in {version}"), name)?;
-        if let Some(other) = value["metadata"]["namespace"]
-            .as_str()
-            .filter(|own| !["", namespace].contains(own))
+        if let Some(other) = value["metadata"]["namespace"].as_str()
+            && !other.is_empty()
+            && other != namespace
         {
-            let error = invalid(format!(
-                "{kind} {name} names the namespace {other}, which trialnet would not remove"
-            ));
+            let message = format!("{kind} {name} names the namespace {other}, which trialnet would not remove");
+            let error = InfraError::new(InfraCode::ObjectInvalid, message);
             return Err(error.with_help("remove `metadata.namespace`; the objects go into the run's namespace"));
         }
         value["metadata"]["namespace"] = namespace.into();
@@ -133,8 +130,8 @@ impl Api {
         (resource, name): (ApiResource, &str),
     ) -> Result<Option<Value>, InfraError> {
         let operation = on_resource(Verb::Get, resource, namespace, name);
-        let request = |path: Path| path.get(name, &GetParams::default());
-        let Some(body) = if_found(self.call(&operation, request).await)? else {
+        let response = self.call(&operation, |path| path.get(name, &GetParams::default()));
+        let Some(body) = if_found(response.await)? else {
             return Ok(None);
         };
         Ok(Some(self.decode(&operation, &body)?))
@@ -154,15 +151,15 @@ impl Api {
             .call(&operation, |path| path.list(&select(&scope.selector())))
             .await?;
         let list: Value = self.decode(&operation, &body)?;
-        let mut names = list["items"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|item| item["metadata"]["name"].as_str());
-        // The prefix of a claim follows the name of its volume.
-        Ok(names
-            .find(|own| own.replacen(&scope.prefix(), "", 1) == name)
-            .map(str::to_owned))
+        for item in list["items"].as_array().into_iter().flatten() {
+            // The prefix of a claim follows the name of its volume.
+            if let Some(own) = item["metadata"]["name"].as_str()
+                && own.replacen(&scope.prefix(), "", 1) == name
+            {
+                return Ok(Some(own.to_owned()));
+            }
+        }
+        Ok(None)
     }
 
     /// Merges `fields` into an object. A built-in kind gets a strategic merge patch, which merges lists such as
@@ -174,9 +171,10 @@ impl Api {
         fields: &Value,
     ) -> Result<(), InfraError> {
         let is_built_in = !resource.group.contains('.') || resource.group == "networking.k8s.io";
-        let patch = match is_built_in {
-            true => Patch::Strategic(fields),
-            false => Patch::Merge(fields),
+        let patch = if is_built_in {
+            Patch::Strategic(fields)
+        } else {
+            Patch::Merge(fields)
         };
         let params = PatchParams {
             field_manager: Some(MANAGER.to_owned()),

@@ -9,15 +9,11 @@ use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
 
 use super::kubectl;
+use super::refusal::Refusal;
 
 /// The advice for an object that the cluster does not admit or schedule.
 pub(super) const PATCH_HELP: &str =
     "set labels, tolerations or other fields with `patches` in [backend.kubernetes] or in a --cluster-file";
-
-/// Returns whether an error message comes from a ValidatingAdmissionPolicy or a webhook, which choose any status code.
-pub(super) fn is_denied_by_policy(message: &str) -> bool {
-    message.contains("denied request") || message.contains("denied the request")
-}
 
 /// The category of a failed API server call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +144,8 @@ impl Operation<'_> {
 
     /// Builds a [`Failure`] of this call. `context` is the kubeconfig context for the suggested kubectl command.
     pub(super) fn failure(&self, context: Option<&str>, cause: Cause, message: impl Into<String>) -> Failure {
-        let (plural, namespace) = (&self.resource.plural, self.namespace);
+        let plural = &self.resource.plural;
+        let namespace = self.namespace;
         let (namespace, arguments) = match cause {
             Cause::Forbidden => (namespace, format!("auth can-i {} {plural}", self.verb.names().1)),
             Cause::Quota => (namespace, "describe resourcequota".to_owned()),
@@ -168,7 +165,7 @@ impl Operation<'_> {
         };
         let message: String = message.into();
         let help = match (cause, self.verb) {
-            (Cause::Quota, _) if message.contains("must specify") => PATCH_HELP.to_owned(),
+            (Cause::Quota, _) if Refusal::ResourcesUnset.matches(&message) => PATCH_HELP.to_owned(),
             // The object does not exist, so kubectl cannot show it.
             (Cause::Invalid | Cause::Refused, Verb::Create | Verb::Apply) => PATCH_HELP.to_owned(),
             _ => format!("for details, run `{}`", kubectl(context, namespace, &arguments)),
@@ -211,12 +208,15 @@ impl AttemptError {
     }
 
     pub(super) fn from_connection(error: &kube::Error) -> Self {
-        let mut failed = Self::transient(Cause::Unreachable, with_causes(error));
         // A credential plugin failed or returned no credentials.
         if let kube::Error::Auth(_) = error {
-            (failed.cause, failed.retry_after) = (Cause::Forbidden, None);
+            return Self {
+                cause: Cause::Forbidden,
+                message: with_causes(error),
+                retry_after: None,
+            };
         }
-        failed
+        Self::transient(Cause::Unreachable, with_causes(error))
     }
 
     /// Classifies an HTTP error response of the API server, and decides whether to retry. `wait` is its `Retry-After`.
@@ -226,32 +226,26 @@ impl AttemptError {
             "" => String::from_utf8_lossy(body).trim().to_owned(),
             message => message.to_owned(),
         };
-        let has = |needle: &str| message.contains(needle);
-        let details = parsed.details.as_ref();
-        let has_cause = |reason: &str| details.is_some_and(|details| details.causes.iter().any(|c| c.reason == reason));
-        let requested_delay = wait.or_else(|| {
-            let seconds = details.map_or(0, |details| details.retry_after_seconds);
-            (seconds > 0).then(|| Duration::from_secs(seconds.into()))
-        });
-        let transient = Some(requested_delay.unwrap_or_default());
+        let seconds = parsed.details.as_ref().map_or(0, |details| details.retry_after_seconds);
+        let transient = Some(wait.unwrap_or(Duration::from_secs(seconds.into())));
         let writes = matches!(verb, Verb::Apply | Verb::Merge);
         let (cause, retry_after) = match status.as_u16() {
             401 => (Cause::Forbidden, None),
             // Right after a namespace is created, its quota status and service account may not exist yet.
-            403 if has("status unknown for quota") => (Cause::Quota, transient),
-            403 if has("error looking up service account") => (Cause::NoServiceAccount, transient),
-            403 if has("exceeded quota") || has("failed quota") => (Cause::Quota, None),
-            403 if has_cause("NamespaceTerminating") || has("because it is being terminated") => {
-                (Cause::NamespaceGone, None)
-            }
-            400..=499 if is_denied_by_policy(&message) => (Cause::Refused, None),
-            403 if message.is_empty() || (has(" cannot ") && has(" resource ")) => (Cause::Forbidden, None),
+            403 if Refusal::QuotaPending.matches(&message) => (Cause::Quota, transient),
+            403 if Refusal::NoServiceAccount.matches(&message) => (Cause::NoServiceAccount, transient),
+            403 if Refusal::QuotaExceeded.matches(&message) => (Cause::Quota, None),
+            403 if Refusal::QuotaViolated.matches(&message) => (Cause::Quota, None),
+            403 if has_cause(&parsed, "NamespaceTerminating") => (Cause::NamespaceGone, None),
+            403 if Refusal::NamespaceTerminating.matches(&message) => (Cause::NamespaceGone, None),
+            400..=499 if Refusal::Policy.matches(&message) => (Cause::Refused, None),
+            403 if message.is_empty() || Refusal::Rbac.matches(&message) => (Cause::Forbidden, None),
             403 => (Cause::Refused, None),
             404 => (Cause::Missing, None),
             409 => (Cause::Conflict, writes.then_some(Duration::ZERO)),
-            429 if verb == Verb::Evict && has_cause("DisruptionBudget") => (Cause::EvictionRefused, None),
+            429 if verb == Verb::Evict && has_cause(&parsed, "DisruptionBudget") => (Cause::EvictionRefused, None),
             429 => (Cause::Busy, transient),
-            500 if has("not declared in schema") => (Cause::Invalid, None),
+            500 if Refusal::UnknownField.matches(&message) => (Cause::Invalid, None),
             500..=599 => (Cause::Busy, transient),
             _ => (Cause::Invalid, None),
         };
@@ -261,6 +255,11 @@ impl AttemptError {
             retry_after,
         }
     }
+}
+
+fn has_cause(status: &Status, reason: &str) -> bool {
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == reason)
 }
 
 /// Parses `Retry-After` in seconds (RFC 9110, 10.2.3). API servers do not use the date form.

@@ -12,7 +12,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::kubernetes::quantity::Quantity;
 use trialnet_model::{Ms, ObjectPatch};
 
-use super::{Api, Cause, Manifest, accepts_pod, is_ready};
+use super::{Api, Cause, Manifest, accepts_pod, if_allowed, is_ready};
 use crate::objects::{EXPIRES, MANAGED_BY, MANAGER, RUN, expires_in, patch};
 
 /// Timeout for one request to the API server.
@@ -96,10 +96,8 @@ pub async fn kube_nodes(client: &Client, patches: &[ObjectPatch]) -> Result<Vec<
         .collect();
     let api = api(client);
     let (nodes, pods) = tokio::join!(api.list::<core::Node>(None, ""), api.list::<Pod>(None, ""));
-    let (nodes, pods) = match pods {
-        Err(failure) if failure.cause == Cause::Forbidden => (nodes?, Vec::new()),
-        pods => (nodes?, pods?),
-    };
+    let nodes = nodes?;
+    let pods = if_allowed(pods)?.unwrap_or_default();
     let mut used: BTreeMap<String, ResourceAmount> = BTreeMap::new();
     for pod in pods {
         let phase = pod.status.and_then(|status| status.phase);
@@ -112,47 +110,52 @@ pub async fn kube_nodes(client: &Client, patches: &[ObjectPatch]) -> Result<Vec<
             *entry = entry.plus(requested(&spec));
         }
     }
-    let kube_node = |node: core::Node| {
+    let mut kube_nodes = Vec::new();
+    for node in nodes {
         let name = node.name_any();
         let ready = is_ready(&node);
         let schedulable = specs.iter().any(|spec| accepts_pod(&node, spec));
         let status = node.status.unwrap_or_default();
         let allocatable = amount(status.allocatable.as_ref());
-        KubeNode {
+        kube_nodes.push(KubeNode {
             ready,
             schedulable,
             architecture: status.node_info.map(|info| info.architecture).unwrap_or_default(),
             free: allocatable.minus(used.get(&name).copied().unwrap_or_default()),
             name,
-        }
-    };
-    Ok(nodes.into_iter().map(kube_node).collect())
+        });
+    }
+    Ok(kube_nodes)
 }
 
 /// Returns a pod's effective requests as the scheduler computes them: the sum over its containers, or the largest init
 /// container request if that is higher.
 fn requested(spec: &core::PodSpec) -> ResourceAmount {
-    let of = |container: &core::Container| amount(container.resources.as_ref().and_then(|own| own.requests.as_ref()));
-    let sum = (spec.containers.iter().map(of)).fold(ResourceAmount::default(), ResourceAmount::plus);
-    let first = spec.init_containers.iter().flatten().map(of);
-    let max = first.fold(sum, |max, one| ResourceAmount {
-        cpu: max.cpu.max(one.cpu),
-        memory: max.memory.max(one.memory),
-        pods: 0,
-    });
-    ResourceAmount { pods: 1, ..max }
+    let mut total = ResourceAmount::default();
+    for container in &spec.containers {
+        total = total.plus(container_requests(container));
+    }
+    for container in spec.init_containers.iter().flatten() {
+        let init = container_requests(container);
+        total.cpu = total.cpu.max(init.cpu);
+        total.memory = total.memory.max(init.memory);
+    }
+    ResourceAmount { pods: 1, ..total }
+}
+
+fn container_requests(container: &core::Container) -> ResourceAmount {
+    amount(container.resources.as_ref().and_then(|own| own.requests.as_ref()))
 }
 
 fn amount(quantities: Option<&BTreeMap<String, resource::Quantity>>) -> ResourceAmount {
-    let of = |name| {
-        quantities
-            .and_then(|all| Quantity::parse(&all.get(name)?.0))
-            .map_or(0, Quantity::thousandths)
-    };
+    let [cpu, memory, pods] = ["cpu", "memory", "pods"].map(|name| {
+        let quantity = quantities.and_then(|all| Quantity::parse(&all.get(name)?.0));
+        quantity.map_or(0, Quantity::thousandths)
+    });
     ResourceAmount {
-        cpu: of("cpu"),
-        memory: of("memory"),
-        pods: of("pods") / 1000,
+        cpu,
+        memory,
+        pods: pods / 1000,
     }
 }
 

@@ -162,8 +162,10 @@ struct Collector {
 impl Collector {
     async fn run(self: Arc<Self>, mut events: File) -> Vec<LogGap> {
         let mut pods = self.pods.clone();
-        let (mut written, mut dumped) = (0, 0);
-        let (mut failed_inits, mut followed) = (HashSet::new(), HashSet::new());
+        let mut written = 0;
+        let mut dumped = 0;
+        let mut failed_inits = HashSet::new();
+        let mut followed = HashSet::new();
         let mut tasks = JoinSet::new();
         let mut results = Vec::new();
         loop {
@@ -183,15 +185,15 @@ impl Collector {
             for pod in current {
                 let node = pod.node.as_ref().unwrap_or(&pod.name);
                 for container in pod.containers {
-                    let follower = || self.follower(node, &pod.name, &container.name);
                     if container.init {
                         if let Some(failed) = container.last_termination().filter(|ended| ended.code != 0)
                             && failed_inits.insert(failed.id.clone())
                         {
-                            tasks.spawn(Box::pin(follower().read_failed_init(failed.id.clone())));
+                            let follower = self.follower(node, &pod.name, &container.name);
+                            tasks.spawn(Box::pin(follower.read_failed_init(failed.id.clone())));
                         }
                     } else if followed.insert((pod.name.clone(), container.name.clone())) {
-                        let follower = follower();
+                        let follower = self.follower(node, &pod.name, &container.name);
                         lock(&self.followers)
                             .entry(node.clone())
                             .or_default()

@@ -17,6 +17,7 @@ mod refusals;
 mod route;
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -119,15 +120,9 @@ pub fn open_dynamic(
 
 /// Listens on a free loopback port and forwards each connection along `route`.
 fn listen(route: Route) -> Result<PortForward, InfraError> {
-    let bind = || -> io::Result<_> {
-        let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
-        listener.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(listener)?;
-        Ok((listener.local_addr()?, listener))
-    };
     let Target { pod, port, .. } = route.target();
     let message = format!("cannot listen on a loopback port for the port-forward to {pod}:{port}");
-    let (address, listener) = bind().context(InfraCode::Address, message)?;
+    let (address, listener) = bind_loopback().context(InfraCode::Address, message)?;
     let route = Arc::new(route);
     let status = PortForwardStatus::new(Arc::<Route>::downgrade(&route));
     let accepting = tasks::spawn(accept(listener, route, status.clone()));
@@ -138,6 +133,13 @@ fn listen(route: Route) -> Result<PortForward, InfraError> {
         },
         _accepting: AbortOnDropHandle::new(accepting),
     })
+}
+
+fn bind_loopback() -> io::Result<(SocketAddr, TcpListener)> {
+    let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
+    listener.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(listener)?;
+    Ok((listener.local_addr()?, listener))
 }
 
 /// Opens one connection to a pod's port. Success does not mean that the pod is listening: a refusal is the error of the
@@ -251,10 +253,11 @@ fn not_running_reason(pod: &Pod) -> Option<String> {
         return Some(format!("is not running ({phase})"));
     }
     let containers = status.container_statuses.as_deref().unwrap_or_default();
-    let runs = |container: &k8s_openapi::api::core::v1::ContainerStatus| {
-        container.state.as_ref().is_some_and(|state| state.running.is_some())
-    };
-    (!containers.iter().any(runs)).then(|| "has no running container".to_owned())
+    let mut states = containers.iter().filter_map(|container| container.state.as_ref());
+    if states.any(|state| state.running.is_some()) {
+        return None;
+    }
+    Some("has no running container".to_owned())
 }
 
 /// Returns the API server's message without kube's prefix, or another error with its sources.
@@ -267,7 +270,8 @@ fn error_message(error: &Error) -> String {
 }
 
 async fn accept(listener: TcpListener, route: Arc<Route>, status: PortForwardStatus) {
-    let (mut open, mut openings) = (JoinSet::new(), JoinSet::new());
+    let mut open = JoinSet::new();
+    let mut openings = JoinSet::new();
     let mut admissions = JoinSet::new();
     let shared_probe = Arc::new(SharedProbe::default());
     // Waiting clients, the most recent last.
@@ -370,18 +374,17 @@ async fn wait_for_open(
     limit: Ms,
     status: &PortForwardStatus,
 ) -> Opened {
-    let late = |after: Duration| format!("not open after {} ms", after.as_millis());
-    let never = || Err(target.still_opening(&late(limit.duration())));
     if let Ok(opened) = timeout(SLOW_OPEN_THRESHOLD, &mut opened).await {
-        return opened.unwrap_or_else(|_| never());
+        return opened.unwrap_or_else(|_| Err(target.still_opening(&not_open_after(limit.duration()))));
     }
+    let slow = not_open_after(SLOW_OPEN_THRESHOLD);
     if status.last_failure().is_none() {
-        let (cause, reason) = target.still_opening(&late(SLOW_OPEN_THRESHOLD));
+        let (cause, reason) = target.still_opening(&slow);
         status.record_failure(cause, reason);
     }
     let diagnose = async {
         // Distinguishes a busy cluster from an unreachable one.
-        let (cause, reason) = target.classify_by_pod_state(&late(SLOW_OPEN_THRESHOLD)).await;
+        let (cause, reason) = target.classify_by_pod_state(&slow).await;
         status.record_failure(cause, reason);
         std::future::pending().await
     };
@@ -389,11 +392,17 @@ async fn wait_for_open(
         opened = timeout(limit.duration(), opened) => opened,
         none = diagnose => none,
     };
-    let opened = opened.map_or_else(|_| never(), |opened| opened.unwrap_or_else(|_| never()));
+    let Ok(Ok(opened)) = opened else {
+        return Err(target.still_opening(&not_open_after(limit.duration())));
+    };
     if opened.is_ok() {
         status.record_success();
     }
     opened
+}
+
+fn not_open_after(time: Duration) -> String {
+    format!("not open after {} ms", time.as_millis())
 }
 
 /// Copies bytes between a local client and a pod, in both directions, until either side closes the connection.

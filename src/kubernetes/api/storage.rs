@@ -10,7 +10,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use trialnet_model::error::{InfraCode, InfraError};
 
-use super::{Api, Cause, Failure, hostname};
+use super::{Api, Failure, hostname, if_allowed};
 use crate::objects::CONTROL_PLANE;
 
 /// The annotations that mark the default storage class.
@@ -63,13 +63,13 @@ pub async fn check(api: &Api, requested: Option<&str>) -> Result<Storage, InfraE
     let Some(classes) = if_allowed(api.list::<StorageClass>(None, "").await)? else {
         return Ok(Storage::default());
     };
-    let is_default = |class: &StorageClass| {
-        let mut marks = DEFAULT_CLASS.iter().filter_map(|key| class.annotations().get(*key));
-        marks.any(|value| value == "true")
-    };
     // Of several defaults, Kubernetes takes the newest.
-    let class = (classes.iter())
-        .filter(|class| requested.map_or_else(|| is_default(class), |name| class.name_any() == name))
+    let class = classes
+        .iter()
+        .filter(|class| match requested {
+            Some(name) => class.name_any() == name,
+            None => is_default(class),
+        })
         .max_by_key(|class| class.creation_timestamp());
     if let Some(class) = class {
         let pin = if_allowed(Pin::find(api, class).await)?.flatten();
@@ -84,10 +84,15 @@ pub async fn check(api: &Api, requested: Option<&str>) -> Result<Storage, InfraE
         return Ok(Storage::default());
     };
     let mut specs = volumes.into_iter().filter_map(|volume| volume.spec);
-    match specs.any(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_deref() == requested) {
-        true => Ok(Storage::default()),
-        false => Err(missing_class(requested, &classes)),
+    if specs.any(|spec| spec.claim_ref.is_none() && spec.storage_class_name.as_deref() == requested) {
+        return Ok(Storage::default());
     }
+    Err(missing_class(requested, &classes))
+}
+
+fn is_default(class: &StorageClass) -> bool {
+    let mut marks = DEFAULT_CLASS.iter().filter_map(|key| class.annotations().get(*key));
+    marks.any(|value| value == "true")
 }
 
 /// Returns [`Storage::only_host`] for a `class`.
@@ -99,18 +104,11 @@ async fn find_only_host(api: &Api, class: &StorageClass) -> Result<Option<String
     Ok(nodes.iter().exactly_one().ok().map(ResourceExt::name_any))
 }
 
-fn if_allowed<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match result {
-        Err(failure) if failure.cause == Cause::Forbidden => Ok(None),
-        other => other.map(Some),
-    }
-}
-
 fn missing_class(requested: Option<&str>, classes: &[StorageClass]) -> InfraError {
-    let problem = requested.map_or_else(
-        || "the cluster has no default storage class".to_owned(),
-        |name| format!("the storage class {name} does not exist"),
-    );
+    let problem = match requested {
+        Some(name) => format!("the storage class {name} does not exist"),
+        None => "the cluster has no default storage class".to_owned(),
+    };
     let message = match classes {
         [] => problem,
         classes => format!(
@@ -129,10 +127,14 @@ impl Pin {
             return Ok(None);
         }
         let nodes = api.list::<Node>(None, "").await?;
-        let is_primary = |node: &&Node| node.labels().get(PRIMARY).is_some_and(|value| value == "true");
-        let primary = (nodes.iter().find(is_primary))
+        if nodes.len() <= 1 {
+            return Ok(None);
+        }
+        let primary = nodes
+            .iter()
+            .find(|node| node.labels().get(PRIMARY).is_some_and(|value| value == "true"))
             .or_else(|| nodes.iter().find(|node| node.labels().contains_key(CONTROL_PLANE)));
-        Ok(primary.filter(|_| nodes.len() > 1).map(|node| Self {
+        Ok(primary.map(|node| Self {
             class: class.name_any(),
             hostname: hostname(node),
         }))

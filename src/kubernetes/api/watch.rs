@@ -118,11 +118,12 @@ impl PodWatcher {
     /// Assigns the next pods of their groups to those of `nodes` that have never had one.
     pub(crate) fn await_pods(&self, nodes: &[NodeName]) {
         self.sender.send_modify(|view| {
-            let is_new = |node: &&NodeName| view.bindings.get(node).is_none();
-            let new: Vec<&NodeName> = nodes.iter().filter(is_new).collect();
             for group in &mut view.groups {
-                let own = new.iter().filter(|node| group.nodes.contains(node));
-                group.awaited.extend(own.map(|node| (*node).clone()));
+                for node in nodes {
+                    if group.nodes.contains(node) && view.bindings.get(node).is_none() {
+                        group.awaited.push(node.clone());
+                    }
+                }
             }
             view.assign_group_pods();
         });
@@ -161,17 +162,19 @@ impl PodWatcher {
         timeout: Duration,
         mut condition: impl FnMut(&NamespaceView) -> Result<T, Pending>,
     ) -> Result<T, String> {
-        let (mut pods, deadline) = (self.clone(), Instant::now() + timeout);
+        let mut pods = self.clone();
+        let deadline = Instant::now() + timeout;
         loop {
             let state = match pods.with_view(&mut condition) {
                 Ok(value) => return Ok(value),
                 Err(state) => state.to_string(),
             };
             if Instant::now() >= deadline {
-                let failing =
-                    self.with_view(|view| Some(format!("; the watch is failing: {}", view.watch_error.as_ref()?)));
-                let (timeout, failing) = (Ms::from(timeout), failing.unwrap_or_default());
-                return Err(format!("{state} (after {timeout}{failing})"));
+                let failing = self.with_view(|view| match &view.watch_error {
+                    Some(error) => format!("; the watch is failing: {error}"),
+                    None => String::new(),
+                });
+                return Err(format!("{state} (after {}{failing})", Ms::from(timeout)));
             }
             drop(timeout_at(deadline, pods.tick()).await);
         }
@@ -195,9 +198,13 @@ impl NamespaceView {
     /// Returns the run's pods: all pods in the namespace or, in an attached run, only those that run a node. A pod of a
     /// group counts once it has its node.
     pub(crate) fn run_pods(&self) -> impl Iterator<Item = &Pod> {
-        let is_in_group = |pod: &Pod| self.groups.iter().any(|group| group.selector.matches(&pod.labels));
-        let ours = move |pod: &&Pod| pod.node.is_some() || !self.is_attached && !is_in_group(pod);
-        self.pods.values().filter(ours)
+        self.pods
+            .values()
+            .filter(|pod| pod.node.is_some() || !self.is_attached && !self.is_in_group(pod))
+    }
+
+    fn is_in_group(&self, pod: &Pod) -> bool {
+        self.groups.iter().any(|group| group.selector.matches(&pod.labels))
     }
 
     /// Returns the events that have arrived since the first `seen` ones, and counts them in `seen`.
@@ -209,7 +216,9 @@ impl NamespaceView {
 
     /// Returns the pods of a group that are neither terminating nor terminated.
     pub(crate) fn pods_in<'a>(&'a self, group: &'a PodGroup) -> impl Iterator<Item = &'a Pod> {
-        (self.pods.values()).filter(|pod| pod.is_live() && group.selector.matches(&pod.labels))
+        self.pods
+            .values()
+            .filter(|pod| pod.is_live() && group.selector.matches(&pod.labels))
     }
 
     /// Returns the pod that currently runs a chain node, if any.
@@ -220,12 +229,13 @@ impl NamespaceView {
             return self.pods.values().find(|pod| Some(pod.uid.as_str()) == uid);
         }
         // The lookup by name saves a search through the pods of a large network.
-        let (by_name, runs_node) = (self.pods.get(&self.scope.pod_name(node)), |pod: &&Pod| {
-            pod.node.as_deref() == Some(node)
-        });
-        by_name
-            .filter(runs_node)
-            .or_else(|| self.pods.values().find(runs_node))
+        let by_name = self.pods.get(&self.scope.pod_name(node));
+        if by_name.is_some_and(|pod| pod.node.as_deref() == Some(node)) {
+            return by_name;
+        }
+        self.pods
+            .values()
+            .find(|pod| pod.node.as_deref() == Some(node))
             .or(by_name)
     }
 
@@ -237,8 +247,9 @@ impl NamespaceView {
 
     fn delete(&mut self, pod: v1::Pod) {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
-        let same = |known: &Pod| pod.metadata.uid.as_deref() == Some(known.uid.as_str());
-        if self.pods.get(name).is_some_and(same) {
+        if let Some(known) = self.pods.get(name)
+            && pod.metadata.uid.as_ref() == Some(&known.uid)
+        {
             self.pods.remove(name);
         }
         if self.deleted_pods.len() < MAX_DELETED_PODS {
@@ -260,8 +271,11 @@ impl NamespaceView {
         }
         self.bindings.assign_nodes(&mut self.pods);
         // Trialnet's own pods are identified by their labels. Those of an attached pod are from another run.
-        for pod in self.pods.values_mut().filter(|_| !self.is_attached) {
-            pod.node = pod.node.take().or_else(|| pod.labels.get(NODE).cloned());
+        if self.is_attached {
+            return;
+        }
+        for pod in self.pods.values_mut().filter(|pod| pod.node.is_none()) {
+            pod.node = pod.labels.get(NODE).cloned();
         }
     }
 

@@ -93,7 +93,6 @@ impl Options<'_> {
 pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manifest> {
     let allowed = Feature::all().filter(|feature| !options.without.contains(feature));
     let features: BTreeSet<Feature> = allowed.collect();
-    let rules_of = |activity: Activity<'_>| activity.permissions(&features).iter().map(rule).collect_vec();
     // The rules by namespace, with those of the ClusterRole first.
     let mut rules: BTreeMap<Option<&str>, Vec<Value>> = BTreeMap::new();
     let (key_namespace, network) = match options.place {
@@ -101,21 +100,27 @@ pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manife
         Place::Shared(namespace) => (namespace, Some(Activity::SharedNamespace(namespace))),
         Place::Attached(namespace) => (namespace, Some(Activity::Attach(namespace))),
     };
-    rules.extend(network.map(|activity| (activity.namespace(), rules_of(activity))));
+    if let Some(activity) = network {
+        rules.insert(activity.namespace(), rules_of(activity, &features));
+    }
     // The role of a shared namespace can read its Secrets anyway.
     if options.node_agent || matches!(options.place, Place::Shared(_)) {
         rules.entry(Some(key_namespace)).or_default().push(rule(&AGENT_KEY));
     }
     if options.node_agent {
-        rules
-            .entry(Some(SYSTEM))
-            .or_default()
-            .extend(rules_of(Activity::InstalledAgents));
+        let connect = rules_of(Activity::InstalledAgents, &features);
+        rules.entry(Some(SYSTEM)).or_default().extend(connect);
     }
     if options.kube_nodes {
-        rules.entry(None).or_default().extend(rules_of(Activity::KubeNodes));
+        rules
+            .entry(None)
+            .or_default()
+            .extend(rules_of(Activity::KubeNodes, &features));
     }
-    let secrets = (options.pull_secrets.iter()).map(|secret| (secret.namespace.as_str(), &secret.name));
+    let secrets = options
+        .pull_secrets
+        .iter()
+        .map(|secret| (secret.namespace.as_str(), &secret.name));
     for (namespace, names) in secrets.into_group_map() {
         let mut read = rule(&PULL_SECRETS);
         read["resourceNames"] = json!(names);
@@ -123,7 +128,10 @@ pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manife
     }
     let mut objects = Vec::new();
     if options.creates_namespaces() {
-        let activity = network.map_or(Activity::Run(""), |_| Activity::EmptyNamespace(""));
+        let activity = match network {
+            None => Activity::Run(""),
+            Some(_) => Activity::EmptyNamespace(""),
+        };
         let permissions = activity.permissions(&features);
         let (namespaced, cluster): (Vec<_>, Vec<_>) = permissions
             .iter()
@@ -156,8 +164,12 @@ pub fn build(name: &str, subject: &Subject, options: &Options<'_>) -> Vec<Manife
 
 /// Builds the Role with which `subjects` connect to the installed node agents, and its binding.
 pub(crate) fn connect_to_agents(subjects: &[Subject]) -> [Manifest; 2] {
-    let rules = Activity::InstalledAgents.permissions(&BTreeSet::new());
-    bound_role(NAME, Some(SYSTEM), &rules.iter().map(rule).collect_vec(), subjects)
+    let rules = rules_of(Activity::InstalledAgents, &BTreeSet::new());
+    bound_role(NAME, Some(SYSTEM), &rules, subjects)
+}
+
+fn rules_of(activity: Activity<'_>, features: &BTreeSet<Feature>) -> Vec<Value> {
+    activity.permissions(features).iter().map(rule).collect()
 }
 
 fn rule(permission: &Permission) -> Value {
@@ -174,9 +186,10 @@ fn metadata(name: &str, namespace: Option<&str>) -> Value {
 fn bound_role(name: &str, namespace: Option<&str>, rules: &[Value], subjects: &[Subject]) -> [Manifest; 2] {
     let metadata = metadata(name, namespace);
     let role = json!({ "metadata": metadata, "rules": rules });
+    let kind = if namespace.is_some() { "Role" } else { "ClusterRole" };
     let binding = json!({
         "metadata": metadata,
-        "roleRef": { "apiGroup": RBAC_GROUP, "kind": namespace.map_or("ClusterRole", |_| "Role"), "name": name },
+        "roleRef": { "apiGroup": RBAC_GROUP, "kind": kind, "name": name },
         "subjects": subjects.iter().map(Subject::to_json).collect_vec(),
     });
     match namespace {
@@ -198,10 +211,6 @@ fn admission_policy(name: &str, subject: &Subject) -> [Manifest; 2] {
          has(n.metadata.labels) && '{RUN}' in n.metadata.labels && '{LEVEL}' in n.metadata.labels && \
          n.metadata.labels['{LEVEL}'] in ['restricted', 'baseline'] && !('{LEVEL}-version' in n.metadata.labels)"
     );
-    let validate = |resource: &str, expression: String, message: &str| {
-        let expression = format!("request.resource.resource != '{resource}' || {expression}");
-        json!({ "expression": expression, "message": message, "reason": "Forbidden" })
-    };
     let spec = json!({
         "failurePolicy": "Fail",
         "matchConstraints": { "resourceRules": [
@@ -214,25 +223,25 @@ fn admission_policy(name: &str, subject: &Subject) -> [Manifest; 2] {
             { "name": "not-cluster-admin", "expression": "!authorizer.group('*').resource('*').check('*').allowed()" },
         ],
         "validations": [
-            validate(
+            validation(
                 "namespaces",
-                format!("[dyn(object), dyn(oldObject)].all(n, n == null || {is_run_namespace})"),
+                &format!("[dyn(object), dyn(oldObject)].all(n, n == null || {is_run_namespace})"),
                 "only the namespaces of trialnet's runs may be changed, and they must enforce Pod Security",
             ),
-            validate(
+            validation(
                 "rolebindings",
-                format!("[dyn(namespaceObject)].all(n, {is_run_namespace})"),
+                &format!("[dyn(namespaceObject)].all(n, {is_run_namespace})"),
                 "roles may be bound only in the namespaces of trialnet's runs",
             ),
             // This policy would not apply to another subject, such as a service account of the namespace.
-            validate(
+            validation(
                 "rolebindings",
-                "object.subjects.all(s, s.kind == 'User' && s.name == request.userInfo.username)".to_owned(),
+                "object.subjects.all(s, s.kind == 'User' && s.name == request.userInfo.username)",
                 "roles may be bound only to the user who creates the binding",
             ),
-            validate(
+            validation(
                 "services",
-                "!has(object.spec.externalIPs)".to_owned(),
+                "!has(object.spec.externalIPs)",
                 "a Service with externalIPs could intercept the traffic of other namespaces",
             ),
         ],
@@ -243,6 +252,12 @@ fn admission_policy(name: &str, subject: &Subject) -> [Manifest; 2] {
         Manifest::new::<ValidatingAdmissionPolicy>(json!({ "metadata": metadata, "spec": spec })),
         Manifest::new::<ValidatingAdmissionPolicyBinding>(binding),
     ]
+}
+
+/// Returns the validation of an admission policy that requires `expression` of each request on a resource.
+fn validation(resource: &str, expression: &str, message: &str) -> Value {
+    let expression = format!("request.resource.resource != '{resource}' || {expression}");
+    json!({ "expression": expression, "message": message, "reason": "Forbidden" })
 }
 
 /// Returns the rule of an admission policy that matches these `operations` on a resource.

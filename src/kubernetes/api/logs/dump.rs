@@ -21,8 +21,10 @@ const REDACTED: &str = "not shown";
 pub async fn dump(api: &Api, scope: &RunScope, dir: &Path) -> Vec<BoxError> {
     let namespace = &scope.namespace;
     let own = async {
-        let found = api.get::<Namespace>(None, namespace).await?;
-        Ok(found.iter().try_for_each(|found| write(found, namespace, dir))?)
+        if let Some(found) = api.get::<Namespace>(None, namespace).await? {
+            write(&found, namespace, dir)?;
+        }
+        Ok(())
     };
     let results: [_; 8] = tokio::join!(
         own,
@@ -39,8 +41,10 @@ pub async fn dump(api: &Api, scope: &RunScope, dir: &Path) -> Vec<BoxError> {
 }
 
 async fn dump_kind<K: Kind>(api: &Api, scope: &RunScope, dir: &Path) -> Result<(), BoxError> {
-    let objects = api.list::<K>(Some(&scope.namespace), &scope.selector()).await?;
-    Ok((objects.iter()).try_for_each(|object| write(object, &object.name_any(), dir))?)
+    for object in api.list::<K>(Some(&scope.namespace), &scope.selector()).await? {
+        write(&object, &object.name_any(), dir)?;
+    }
+    Ok(())
 }
 
 /// Saves the last known state of a deleted pod, which the API server no longer has.
@@ -66,8 +70,12 @@ fn write<K: Kind>(object: &K, name: &str, dir: &Path) -> io::Result<()> {
         }
     }
     // The API server returns `stringData` as part of `data`.
-    if let Some(Value::Object(data)) = value.get_mut("data").filter(|_| kind == "secret") {
-        data.values_mut().for_each(|value| *value = json!(REDACTED));
+    if kind == "secret"
+        && let Some(Value::Object(data)) = value.get_mut("data")
+    {
+        for secret in data.values_mut() {
+            *secret = json!(REDACTED);
+        }
     }
     redact_credentials(&mut value);
     let value = secrets::current().mask_value(value);
@@ -88,12 +96,10 @@ fn redact_credentials(object: &mut Value) {
         for kind in ["containers", "initContainers"] {
             let containers = object.pointer_mut(&format!("{pod}/{kind}"));
             for container in containers.and_then(Value::as_array_mut).into_iter().flatten() {
-                for variable in container
-                    .get_mut("env")
-                    .and_then(Value::as_array_mut)
-                    .into_iter()
-                    .flatten()
-                {
+                let Some(Value::Array(variables)) = container.get_mut("env") else {
+                    continue;
+                };
+                for variable in variables {
                     let name = variable["name"].as_str().unwrap_or_default().to_owned();
                     if let Some(value) = variable.get_mut("value") {
                         redact_if_credential(&name, value);

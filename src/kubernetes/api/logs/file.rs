@@ -120,7 +120,10 @@ impl<W: Write> Log<W> {
 
     /// Returns the `sinceTime` at which to resume the current container's log stream; `None` reads from its start.
     pub(super) fn since(&self) -> Option<Timestamp> {
-        let (newest, _) = self.recent.last_key_value().filter(|_| self.has_current_lines)?;
+        if !self.has_current_lines {
+            return None;
+        }
+        let (newest, _) = self.recent.last_key_value()?;
         Timestamp::from_second(newest - RESUME_OVERLAP_SECS).ok()
     }
 

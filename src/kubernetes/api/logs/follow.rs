@@ -65,10 +65,12 @@ impl Follower {
         let mut done = String::new();
         let mut missing = None;
         while let Some(container) = self.next_container(&done).await {
-            let former = container.last.as_ref().map(|last| last.id.clone());
             // The previous container was missed, or was not read to its end.
-            if let Some(former) = former.filter(|former| !former.is_empty() && *former != done) {
-                missing = missing.or(self.read(&former, &mut log).await?);
+            if let Some(former) = &container.last
+                && !former.id.is_empty()
+                && former.id != done
+            {
+                missing = missing.or(self.read(&former.id, &mut log).await?);
             }
             done = container.id;
             missing = missing.or(self.read(&done, &mut log).await?);

@@ -76,7 +76,9 @@ pub(super) struct Progress {
 impl Progress {
     /// Resets the per-stream counters (bytes received and delay estimates) when a log stream is opened or reopened.
     pub(super) fn begin(&mut self) {
-        (self.bytes, self.least_delay, self.lag) = (0, None, 0);
+        self.bytes = 0;
+        self.least_delay = None;
+        self.lag = 0;
     }
 
     /// Notes that the log stream delivered `bytes` at the time `now`. `newest` is the latest timestamp in the log file.
@@ -86,13 +88,15 @@ impl Progress {
         self.suffix
             .extend_from_slice(&bytes[bytes.len().saturating_sub(SUFFIX)..]);
         self.suffix.drain(..self.suffix.len().saturating_sub(SUFFIX));
-        let Some(time) = newest.filter(|_| newest > self.newest) else {
+        let Some(time) = newest else { return };
+        if newest <= self.newest {
             return;
-        };
+        }
         self.newest = newest;
         let delay = now.as_second() - time.as_second();
         let least = self.least_delay.map_or(delay, |least| least.min(delay));
-        (self.least_delay, self.lag) = (Some(least), delay - least);
+        self.least_delay = Some(least);
+        self.lag = delay - least;
         // After a rotation the kubelet continues with the current file, and skips any file in between.
         if self.lag > ROTATION_SECS && self.bytes > ROTATION_BYTES {
             self.record_gap(LogGap::Lagged);
@@ -143,8 +147,8 @@ impl Follower {
                     return progress.gap.clone().map_or(Ok(()), Err);
                 }
                 if progress.received.unwrap_or(began).max(began).elapsed() > limit.duration() {
-                    let stalled = || LogGap::Stalled(self.pod.clone(), limit);
-                    return Err(progress.gap.clone().unwrap_or_else(stalled));
+                    let gap = progress.gap.clone();
+                    return Err(gap.unwrap_or_else(|| LogGap::Stalled(self.pod.clone(), limit)));
                 }
             }
             sleep(POLL).await;

@@ -73,7 +73,8 @@ impl Route {
 
     /// Notes that a local client waits for a connection, until the returned guard is dropped.
     pub(super) fn begin_wait(&self) -> DropGuard {
-        let (mut waiting, ended) = (lock(&self.waiting), CancellationToken::new());
+        let ended = CancellationToken::new();
+        let mut waiting = lock(&self.waiting);
         waiting.retain(|(_, ended)| !ended.is_cancelled());
         waiting.push((Instant::now(), ended.clone()));
         ended.drop_guard()
@@ -146,8 +147,12 @@ impl Route {
         if last.is_some_and(|begun| called < begun + ROUND_TRIP_LIFETIME) {
             return Ok(());
         }
-        let (begun, port) = (Instant::now(), CLOSED_PORT);
-        let mut connection = (self.forward)(Target { port, ..self.target() }).await?;
+        let begun = Instant::now();
+        let target = Target {
+            port: CLOSED_PORT,
+            ..self.target()
+        };
+        let mut connection = (self.forward)(target).await?;
         // Container runtimes report the refusal in different ways.
         drop(connection.read_u8().await);
         *last = Some(begun);
@@ -185,8 +190,11 @@ async fn retry_while_busy<T, F: Future<Output = Result<T, Failure>>>(
 }
 
 async fn with_response_timeout<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = |_| io::Error::other(format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()));
-    timeout(RESPONSE_TIMEOUT, future).await.map_err(late)?
+    let Ok(response) = timeout(RESPONSE_TIMEOUT, future).await else {
+        let message = format!("no response within {} s", RESPONSE_TIMEOUT.as_secs());
+        return Err(io::Error::other(message));
+    };
+    response
 }
 
 #[cfg(test)]

@@ -58,11 +58,20 @@ impl PodBindings {
     /// Assigns unassigned pods to the nodes that `group` awaits, once there are enough. Assigning them earlier could
     /// mix up their order.
     pub(super) fn bind_awaited(&mut self, group: &mut PodGroup, pods: &BTreeMap<String, Pod>) {
-        let is_free = |pod: &&Pod| pod.is_live() && group.selector.matches(&pod.labels) && self.of(pod).is_none();
-        let free: Vec<Pod> = pods.values().filter(is_free).cloned().collect();
+        let free: Vec<Pod> = pods
+            .values()
+            .filter(|pod| self.is_free(pod, &group.selector))
+            .cloned()
+            .collect();
         if free.len() >= group.awaited.len() {
-            (self.0).extend(Self::new(&std::mem::take(&mut group.awaited), &group.selector, free).0);
+            let nodes = std::mem::take(&mut group.awaited);
+            self.0.extend(Self::new(&nodes, &group.selector, free).0);
         }
+    }
+
+    /// Returns whether `pod` is live, matches `selector` and has never run a node.
+    fn is_free(&self, pod: &Pod, selector: &Selector) -> bool {
+        pod.is_live() && selector.matches(&pod.labels) && self.of(pod).is_none()
     }
 
     /// Assigns `pods`, sorted by name with `x-2` before `x-10`, to `nodes` in order. Later pods must match `selector`.
@@ -73,16 +82,15 @@ impl PodBindings {
             let mut binding = PodBinding {
                 node: node.clone(),
                 selector: selector.clone(),
-                exited_before_attach: (pod.containers.iter())
-                    .flat_map(|container| [container.last.as_ref(), container.last_termination()])
-                    .filter_map(|ended| Some(ended?.id.clone()))
-                    .collect(),
-                restarts: (pod.containers.iter())
-                    .map(|container| (container.name.clone(), container.restarts))
-                    .collect(),
                 initial_uid: pod.uid.clone(),
                 ..PodBinding::default()
             };
+            for container in &pod.containers {
+                for ended in container.last.iter().chain(container.last_termination()) {
+                    binding.exited_before_attach.insert(ended.id.clone());
+                }
+                binding.restarts.insert(container.name.clone(), container.restarts);
+            }
             binding.bind(&pod);
             binding
         });
@@ -95,34 +103,34 @@ impl PodBindings {
     }
 
     /// Assigns a new pod to each node whose pod is terminating or gone.
-    ///
-    /// In order of preference, the new pod has the old pod's name, the old pod's owner, the old pod's workload (such as
-    /// a Deployment), or a workload that runs none of the nodes.
     pub(crate) fn rebind(&mut self, pods: &BTreeMap<String, Pod>) {
         for index in 0..self.0.len() {
             let binding = &self.0[index];
             if pods.values().any(|pod| pod.uid == binding.uid && pod.is_live()) {
                 continue;
             }
-            let is_free = |pod: &&Pod| pod.is_live() && binding.selector.matches(&pod.labels) && self.of(pod).is_none();
-            // An extra pod of a known workload either replaces one of that workload's pods or is surplus.
-            let is_known = |pod: &Pod| {
-                self.0
-                    .iter()
-                    .any(|other| other.has_owner_of(pod) || other.has_workload_of(pod))
-            };
-            let ranked = pods.values().filter(is_free).filter_map(|pod| {
-                let criteria = [
-                    pod.name == binding.pod,
-                    binding.has_owner_of(pod),
-                    binding.has_workload_of(pod),
-                    !is_known(pod),
-                ];
-                Some((criteria.iter().position(|is_met| *is_met)?, pod))
-            });
+            let free = pods.values().filter(|pod| self.is_free(pod, &binding.selector));
+            let ranked = free.filter_map(|pod| Some((self.rank_replacement(binding, pod)?, pod)));
             if let Some((_, pod)) = ranked.min_by_key(|(rank, pod)| (*rank, natural_key(&pod.name))) {
                 self.0[index].bind(pod);
             }
+        }
+    }
+
+    /// Ranks `pod` as a replacement for the pod of `binding`. The lowest rank is the best; `None` if it is unsuitable.
+    fn rank_replacement(&self, binding: &PodBinding, pod: &Pod) -> Option<u8> {
+        let mut others = self.0.iter();
+        if pod.name == binding.pod {
+            Some(0)
+        } else if binding.has_owner_of(pod) {
+            Some(1)
+        } else if binding.has_workload_of(pod) {
+            Some(2)
+        } else if others.any(|other| other.has_owner_of(pod) || other.has_workload_of(pod)) {
+            // An extra pod of a known workload either replaces one of that workload's pods or is surplus.
+            None
+        } else {
+            Some(3)
         }
     }
 
@@ -131,13 +139,14 @@ impl PodBindings {
         for pod in pods.values_mut() {
             let binding = self.of(pod);
             pod.node = binding.map(|binding| binding.node.clone());
-            let predates_attach = |ended: &Terminated| binding.is_some_and(|binding| binding.predates_attach(ended));
             let first = binding.filter(|binding| binding.initial_uid == pod.uid);
             for container in &mut pod.containers {
                 let before = first.and_then(|binding| binding.restarts.get(&container.name));
                 container.initial_restarts = before.copied().unwrap_or_default();
-                if container.is_running() {
-                    container.last = container.last.take().filter(|ended| !predates_attach(ended));
+                if container.is_running()
+                    && let Some(binding) = binding
+                {
+                    container.last.take_if(|ended| binding.predates_attach(ended));
                 }
             }
         }
@@ -145,7 +154,9 @@ impl PodBindings {
 
     /// Returns the entry of the chain node that `pod` runs or used to run; `None` if the pod never ran a node.
     fn of(&self, pod: &Pod) -> Option<&PodBinding> {
-        (self.0.iter()).find(|binding| binding.uid == pod.uid || binding.previous_uids.contains(&pod.uid))
+        self.0
+            .iter()
+            .find(|binding| binding.uid == pod.uid || binding.previous_uids.contains(&pod.uid))
     }
 
     pub(crate) fn get(&self, node: &str) -> Option<&PodBinding> {
@@ -181,9 +192,15 @@ impl PodBinding {
 
 /// Returns a key that sorts names in natural order: `node-2` before `node-10`.
 pub(crate) fn natural_key(name: &str) -> Vec<(Option<u128>, Vec<u8>)> {
-    let parts = (name.as_bytes()).chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
-    let number = |part| str::from_utf8(part).ok()?.parse().ok();
-    parts.map(|part| (number(part), part.to_vec())).collect()
+    let parts = name
+        .as_bytes()
+        .chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    let mut key = Vec::new();
+    for part in parts {
+        let number = str::from_utf8(part).ok().and_then(|digits| digits.parse().ok());
+        key.push((number, part.to_vec()));
+    }
+    key
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
 
 use super::{Container, Event, NamespaceView, Pod, State};
-use crate::api::failure::{PATCH_HELP, is_denied_by_policy};
+use crate::api::failure::PATCH_HELP;
+use crate::api::refusal::Refusal;
 use crate::api::storage::CLASS_HELP;
 use crate::api::{kubectl, on_node};
 use crate::limit::Limit;
@@ -104,21 +105,27 @@ impl NamespaceView {
 
     /// Returns whether Cluster Autoscaler or Karpenter is adding a cluster node for `pod`, or may yet decide to.
     fn awaits_scale_up(&self, pod: &Pod, now: Instant) -> bool {
-        let delay = self.limit.controller_delay();
-        let is_recent = |(since, _): &(Instant, String)| now.saturating_duration_since(*since) < delay;
-        let is_scale_up =
-            |event: &Event| event.uid == pod.uid && matches!(event.reason.as_str(), "TriggeredScaleUp" | "Nominated");
-        self.may_scale_up && (pod.unschedulable.iter().any(is_recent) || self.events.iter().any(is_scale_up))
+        if !self.may_scale_up {
+            return false;
+        }
+        if let Some((since, _)) = &pod.unschedulable
+            && now.saturating_duration_since(*since) < self.limit.controller_delay()
+        {
+            return true;
+        }
+        let mut own = self.events.iter().filter(|event| event.uid == pod.uid);
+        own.any(|event| matches!(event.reason.as_str(), "TriggeredScaleUp" | "Nominated"))
     }
 
     /// Returns the help for an `error` of the object with this kind and name.
     fn advise(&self, error: &PodError, kind: &str, name: &str) -> String {
-        let has = |text: &str| error.message.contains(text);
-        let lacks_field = has("untolerated taint") && !has("Insufficient") || has("must specify");
+        let message = &error.message;
+        let lacks_toleration = message.contains("untolerated taint") && !message.contains("Insufficient");
+        let lacks_field = lacks_toleration || Refusal::ResourcesUnset.matches(message);
         if self.groups.is_empty() && (lacks_field || error.code == InfraCode::PodRefused) {
             return PATCH_HELP.to_owned();
         }
-        if self.groups.is_empty() && error.code == InfraCode::Unschedulable && has("unbound") {
+        if self.groups.is_empty() && error.code == InfraCode::Unschedulable && message.contains("unbound") {
             return CLASS_HELP.to_owned();
         }
         let command = kubectl(self.context.as_deref(), Some(&self.scope.namespace), "describe");
@@ -129,16 +136,19 @@ impl NamespaceView {
     /// Evictions that faults request through the API do not count.
     #[must_use]
     pub fn eviction(&self) -> Option<InfraError> {
-        let is_eviction = |event: &&Event| event.reason == "Evicted" && event.kind == "Pod" && !event.predates_run;
-        self.events.iter().filter(is_eviction).find_map(|event| {
+        for event in &self.events {
+            if event.reason != "Evicted" || event.kind != "Pod" || event.predates_run {
+                continue;
+            }
             let pod = self.run_pods().find(|pod| pod.uid == event.uid);
-            let message = format!("the kubelet evicted pod {}: {}", event.name, event.message.trim());
-            let error = on_node(
-                InfraError::new(InfraCode::Evicted, message),
-                pod.and_then(|pod| pod.node.clone()),
-            );
-            (pod.is_some() || !self.is_attached).then_some(error)
-        })
+            // The namespace of an attached run also has pods that do not concern it.
+            if pod.is_some() || !self.is_attached {
+                let message = format!("the kubelet evicted pod {}: {}", event.name, event.message.trim());
+                let error = InfraError::new(InfraCode::Evicted, message);
+                return Some(on_node(error, pod.and_then(|pod| pod.node.clone())));
+            }
+        }
+        None
     }
 
     /// Describes the most recent failed attempt, such as an image pull, that one of `pods` has not overcome, as a
@@ -157,39 +167,52 @@ impl NamespaceView {
     /// Describes why each node's pod is not running yet, for the message of a startup timeout. Returns `None` if
     /// all are running.
     pub(crate) fn describe_pending(&self) -> Option<String> {
-        let of_container = |Container { name, init, state, .. }: &Container| match state {
-            State::Waiting { reason, .. } if reason.is_empty() => Some(format!("{name} has not started")),
-            State::Waiting { reason, .. } => Some(format!("{name} is in {reason}")),
-            State::Running if *init => Some(format!("{name} is running")),
-            State::Running | State::Terminated(_) => None,
-        };
-        let of_pod = |pod: &Pod| {
-            let reason = match (&pod.unschedulable, &pod.host) {
-                (Some((_, message)), _) => message.clone(),
-                (None, None) => "not scheduled yet".to_owned(),
-                (None, Some(_)) => pod.containers.iter().find_map(of_container)?,
-            };
-            Some(format!("{}: {reason}", pod.node.as_ref()?))
-        };
-        let awaited = self.groups.iter().filter_map(|group| {
-            let (node, found) = (group.awaited.first()?, self.pods_in(group).count());
-            Some(format!("{node}: only {found} of {} pods exist", group.awaited.len()))
-        });
-        let waiting: Vec<String> = awaited.chain(self.pods.values().filter_map(of_pod)).collect();
+        let mut waiting = Vec::new();
+        for group in &self.groups {
+            if let Some(node) = group.awaited.first() {
+                let found = self.pods_in(group).count();
+                waiting.push(format!("{node}: only {found} of {} pods exist", group.awaited.len()));
+            }
+        }
+        for pod in self.pods.values() {
+            if let Some(node) = &pod.node
+                && let Some(reason) = pending_reason(pod)
+            {
+                waiting.push(format!("{node}: {reason}"));
+            }
+        }
         let failure = self.describe_last_failure(self.pods.values());
         match waiting.as_slice() {
             [] if self.pods.is_empty() => {
                 let refusal = self.events.iter().rfind(|event| event.reason == "FailedCreate");
-                let cause = refusal.map(|event| &event.message).or(self.watch_error.as_ref());
-                Some(format!(
-                    "no pod exists yet{}",
-                    cause.map_or(String::new(), |cause| format!(": {cause}"))
-                ))
+                match refusal.map(|event| &event.message).or(self.watch_error.as_ref()) {
+                    Some(cause) => Some(format!("no pod exists yet: {cause}")),
+                    None => Some("no pod exists yet".to_owned()),
+                }
             }
             [] => (!failure.is_empty()).then(|| format!("not every pod is running{failure}")),
             waiting => Some(waiting.join(", ") + &failure),
         }
     }
+}
+
+/// Returns why a pod is not running yet; `None` if it is scheduled and waits for none of its containers.
+fn pending_reason(pod: &Pod) -> Option<String> {
+    if let Some((_, message)) = &pod.unschedulable {
+        return Some(message.clone());
+    }
+    if pod.host.is_none() {
+        return Some("not scheduled yet".to_owned());
+    }
+    for Container { name, init, state, .. } in &pod.containers {
+        match state {
+            State::Waiting { reason, .. } if reason.is_empty() => return Some(format!("{name} has not started")),
+            State::Waiting { reason, .. } => return Some(format!("{name} is in {reason}")),
+            State::Running if *init => return Some(format!("{name} is running")),
+            State::Running | State::Terminated(_) => {}
+        }
+    }
+    None
 }
 
 /// Returns whether the scheduler's `message` is about a PersistentVolumeClaim.
@@ -204,10 +227,10 @@ fn scheduling_timeout(message: &str, limit: Limit) -> Duration {
         return limit.duration();
     }
     // An operator may create a pod before its claim, and a provisioner may be slow.
-    match is_about_claim(message) {
-        true => limit.controller_delay(),
-        false => UNSCHEDULABLE_TIMEOUT,
+    if is_about_claim(message) {
+        return limit.controller_delay();
     }
+    UNSCHEDULABLE_TIMEOUT
 }
 
 /// Returns the error that keeps a pod from running, if waiting will not resolve it.
@@ -223,12 +246,10 @@ fn diagnose_pod<'a>(
     if let Some((reason, message)) = &pod.reason {
         return Some(pod.error(InfraCode::Evicted, &format!("was evicted: {reason}: {message}")));
     }
-    if let Some(found) = pod
-        .containers
-        .iter()
-        .find_map(|container| diagnose_container(pod, container))
-    {
-        return Some(found);
+    for container in &pod.containers {
+        if let Some(found) = diagnose_container(pod, container) {
+            return Some(found);
+        }
     }
     if let Some((since, message)) = &pod.unschedulable
         && (now.saturating_duration_since(*since) >= scheduling_timeout(message, limit) || never_fits(message))
@@ -249,39 +270,42 @@ fn creation_error<'a>(
     events: impl IntoIterator<Item = &'a Event>,
     now: Instant,
 ) -> Option<PodError> {
-    let own = (events.into_iter()).filter(|event| event.kind == "StatefulSet" && event.name == set);
-    let own: Vec<_> = own.into_iter().collect();
-    let since_last_pod = own.rsplit(|event| event.reason == "SuccessfulCreate");
-    let mut refused = (since_last_pod.take(1).flatten())
-        .filter(|event| event.warning && !event.predates_run && event.reason == "FailedCreate");
-    refused.find_map(|event| {
-        let message = event.message.as_str();
-        let code = if message.contains("exceeded quota") || message.contains("must specify") {
-            InfraCode::Quota
-        } else if awaits_controller(message) {
-            return None;
-        } else if message.contains("violates PodSecurity")
-            || is_denied_by_policy(message)
-            || now.saturating_duration_since(event.received) >= STUCK_TIMEOUT
+    let own: Vec<_> = events
+        .into_iter()
+        .filter(|event| event.kind == "StatefulSet" && event.name == set)
+        .collect();
+    let since_last_pod = own.rsplit(|event| event.reason == "SuccessfulCreate").next()?;
+    for event in since_last_pod {
+        if event.warning
+            && !event.predates_run
+            && event.reason == "FailedCreate"
+            && let Some(code) = classify_refusal(event, now)
         {
-            InfraCode::PodRefused
-        } else {
-            return None;
-        };
-        let message = format!("the pod of {node} cannot be created: {message}");
-        Some(PodError::new(code, Some(node.to_owned()), message))
-    })
+            let message = format!("the pod of {node} cannot be created: {}", event.message);
+            return Some(PodError::new(code, Some(node.to_owned()), message));
+        }
+    }
+    None
 }
 
-/// Returns whether a pod was refused only because the control plane is slow. Its StatefulSet then tries again.
-fn awaits_controller(message: &str) -> bool {
-    let texts = [
-        "serviceaccount \"default\" not found",
-        "status unknown for quota",
-        "timed out",
-        "Timeout",
+/// Returns the error code for a StatefulSet's `FailedCreate` event; `None` if its next attempt may succeed.
+fn classify_refusal(event: &Event, now: Instant) -> Option<InfraCode> {
+    let message = event.message.as_str();
+    if Refusal::QuotaExceeded.matches(message) || Refusal::ResourcesUnset.matches(message) {
+        return Some(InfraCode::Quota);
+    }
+    // The control plane is only slow.
+    let slow = [
+        Refusal::NoDefaultServiceAccount,
+        Refusal::QuotaPending,
+        Refusal::Timeout,
     ];
-    is_transient(message) || texts.iter().any(|text| message.contains(text))
+    if is_transient(message) || slow.iter().any(|refusal| refusal.matches(message)) {
+        return None;
+    }
+    let is_certain = Refusal::PodSecurity.matches(message) || Refusal::Policy.matches(message);
+    let is_stuck = now.saturating_duration_since(event.received) >= STUCK_TIMEOUT;
+    (is_certain || is_stuck).then_some(InfraCode::PodRefused)
 }
 
 /// Returns the error that keeps a container from running, according to its status; `None` if there is none.
@@ -329,36 +353,39 @@ fn diagnose_exit(pod: &Pod, container: &Container, reason: &str) -> Option<PodEr
             &format!("has no binary to run in the image {image}: {reason}"),
         ));
     }
-    let (ended, is_down) = (container.last_termination()?, !container.is_running());
+    let ended = container.last_termination()?;
+    let is_down = !container.is_running();
     if container.init && ended.code == 0 {
         return None;
     }
     if is_down && ended.never_ran() {
-        let error = pod.error(InfraCode::Container, &format!("cannot start {name}: {ended}"));
-        return (!is_transient(&ended.message)).then_some(error);
+        if is_transient(&ended.message) {
+            return None;
+        }
+        return Some(pod.error(InfraCode::Container, &format!("cannot start {name}: {ended}")));
     }
     let exits = container.restarts.saturating_sub(container.initial_restarts)
         + u32::from(matches!(container.state, State::Terminated(_)));
     let blocks_start = container.init && exits >= 1 && !pod.has_started();
     if let Some(kill) = pod.oom_kill(container) {
         // A node that reaches its own limit has failed, which the record of its exit tells the judge.
-        let is_nodes_failure = pod.node.is_some() && kill.limit.is_some();
+        if pod.node.is_some() && kill.limit.is_some() {
+            return None;
+        }
         let predicate = format!("ran out of memory: the kernel killed {name} (OOMKilled)");
-        return (!is_nodes_failure).then(|| pod.error(InfraCode::OutOfMemory, &predicate));
+        return Some(pod.error(InfraCode::OutOfMemory, &predicate));
     }
-    let mut found = if is_down && (reason == "CrashLoopBackOff" || exits >= 2 || blocks_start) {
-        let times = if exits > 1 {
-            format!(" {exits} times")
-        } else {
-            String::new()
-        };
-        pod.error(
-            InfraCode::CrashLoop,
-            &format!("keeps failing: {name} exited unexpectedly{times}: {ended}"),
-        )
-    } else {
+    let keeps_failing = is_down && (reason == "CrashLoopBackOff" || exits >= 2 || blocks_start);
+    if !keeps_failing {
         return None;
+    }
+    let times = if exits > 1 {
+        format!(" {exits} times")
+    } else {
+        String::new()
     };
+    let predicate = format!("keeps failing: {name} exited unexpectedly{times}: {ended}");
+    let mut found = pod.error(InfraCode::CrashLoop, &predicate);
     found.crashed = Some(CrashedContainer {
         pod: pod.name.clone(),
         container: name.clone(),

@@ -44,14 +44,19 @@ impl NamespaceView {
 
     /// Returns the error for an `event` that reports the kill of a container of `pod` after a failed probe or hook.
     pub(crate) fn explain_kill(&self, pod: &Pod, event: &Event) -> Option<InfraError> {
-        let is_trigger = |trigger: &&Trigger| event.reason == "Killing" && event.message.contains(trigger.killing);
-        let Trigger { name, result, .. } = TRIGGERS.iter().find(is_trigger)?;
-        let is_result = |earlier: &&Event| {
-            (&earlier.uid, &earlier.container) == (&event.uid, &event.container)
+        if event.reason != "Killing" {
+            return None;
+        }
+        let Trigger { name, result, .. } = TRIGGERS
+            .iter()
+            .find(|trigger| event.message.contains(trigger.killing))?;
+        let result = self.events.iter().rfind(|earlier| {
+            earlier.uid == event.uid
+                && earlier.container == event.container
                 && earlier.reason == result.0
                 && earlier.message.starts_with(result.1)
-        };
-        let result = self.events.iter().rfind(is_result).unwrap_or(event);
+        });
+        let result = result.unwrap_or(event);
         let message = format!(
             "the kubelet killed the container {} of pod {} because its {name} failed: {}",
             event.container,

@@ -260,48 +260,45 @@ pub struct Event {
 /// Extracts the fields that trialnet uses from a Kubernetes pod. `before` is the last known pod with the same name.
 pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     let v1::Pod { metadata, spec, status } = pod;
-    let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
+    let spec = spec.unwrap_or_default();
+    let status = status.unwrap_or_default();
     let labels = metadata.labels.unwrap_or_default();
     let mut owners = metadata.owner_references.unwrap_or_default().into_iter();
     let owner = owners.find(|owner| owner.controller == Some(true));
     let uid = metadata.uid.unwrap_or_default();
-    // Returns the reason and message of a condition.
-    let condition = |kind: &str, value: &str| {
-        let found = (status.conditions.iter().flatten()).find(|one| one.type_ == kind && one.status == value)?;
-        Some((
-            found.reason.clone().unwrap_or_default(),
-            found.message.clone().unwrap_or_default(),
-        ))
+    let disruption = find_condition(&status, "DisruptionTarget", "True");
+    let unschedulable = find_unschedulable(&status, before.filter(|before| before.uid == uid));
+    let reason = if status.phase.as_deref() == Some("Failed") {
+        status.reason
+    } else {
+        None
     };
-    let disruption = condition("DisruptionTarget", "True");
-    let since = before.and_then(|before| before.unschedulable.as_ref().filter(|_| before.uid == uid));
-    let unschedulable = condition("PodScheduled", "False")
-        .filter(|(reason, _)| reason == "Unschedulable")
-        .map(|(_, message)| (since.map_or_else(Instant::now, |(since, _)| *since), message));
-    let reason = status.reason.filter(|_| status.phase.as_deref() == Some("Failed"));
-    let data_volumes = || {
-        spec.volumes.iter().flatten().filter(|volume| {
-            let is_config = volume.config_map.is_some() || volume.secret.is_some();
-            !is_config && volume.projected.is_none() && volume.downward_api.is_none()
-        })
-    };
-    let has_persistent_volume = data_volumes().any(|volume| volume.empty_dir.is_none() && volume.ephemeral.is_none());
-    let restarts_with_data = data_volumes().next().is_some() && spec.restart_policy.as_deref() != Some("Never");
-    let memory_limit = |container: &v1::Container| {
-        let limit = container.resources.as_ref()?.limits.as_ref()?.get("memory")?;
-        Some((container.name.clone(), limit.0.clone()))
-    };
+    let data_volumes: Vec<_> = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter(|volume| holds_data(volume))
+        .collect();
+    let has_persistent_volume = data_volumes
+        .iter()
+        .any(|volume| volume.empty_dir.is_none() && volume.ephemeral.is_none());
+    let restarts_with_data = !data_volumes.is_empty() && spec.restart_policy.as_deref() != Some("Never");
     let memory_limits = spec.containers.iter().filter_map(memory_limit).collect();
-    let init = spec.init_containers.into_iter().flatten();
-    let init = init.map(|spec| container(spec, status.init_container_statuses.as_deref(), true));
-    let main = (spec.containers.into_iter()).map(|spec| container(spec, status.container_statuses.as_deref(), false));
-    let containers = init.chain(main).collect();
+    let mut containers = Vec::new();
+    for init in spec.init_containers.into_iter().flatten() {
+        containers.push(container(init, status.init_container_statuses.as_deref(), true));
+    }
+    for main in spec.containers {
+        containers.push(container(main, status.container_statuses.as_deref(), false));
+    }
     Pod {
         name: metadata.name.unwrap_or_default(),
         namespace: metadata.namespace.unwrap_or_default(),
         uid,
         node: labels.get(NODE).cloned(),
-        workload: (owner.as_ref()).map(|owner| workload_name(&owner.kind, &owner.name, &labels)),
+        workload: owner
+            .as_ref()
+            .map(|owner| workload_name(&owner.kind, &owner.name, &labels)),
         owner: owner.map(|owner| owner.uid),
         host: spec.node_name,
         phase: status.phase.unwrap_or_default(),
@@ -321,17 +318,51 @@ pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
     }
 }
 
+/// Returns the reason and the message of the pod's condition of this `kind`, if it has this `value`.
+fn find_condition(status: &v1::PodStatus, kind: &str, value: &str) -> Option<(String, String)> {
+    let mut conditions = status.conditions.iter().flatten();
+    let found = conditions.find(|one| one.type_ == kind && one.status == value)?.clone();
+    Some((found.reason.unwrap_or_default(), found.message.unwrap_or_default()))
+}
+
+/// Returns [`Pod::unschedulable`]. `before` is the last known state of the same pod.
+fn find_unschedulable(status: &v1::PodStatus, before: Option<&Pod>) -> Option<(Instant, String)> {
+    let (reason, message) = find_condition(status, "PodScheduled", "False")?;
+    if reason != "Unschedulable" {
+        return None;
+    }
+    match before.and_then(|before| before.unschedulable.as_ref()) {
+        Some((since, _)) => Some((*since, message)),
+        None => Some((Instant::now(), message)),
+    }
+}
+
+/// Returns whether a volume can hold a node's data, as opposed to files that Kubernetes provides.
+fn holds_data(volume: &v1::Volume) -> bool {
+    volume.config_map.is_none()
+        && volume.secret.is_none()
+        && volume.projected.is_none()
+        && volume.downward_api.is_none()
+}
+
+/// Returns the name and the memory limit of a container, if it has such a limit.
+fn memory_limit(container: &v1::Container) -> Option<(String, String)> {
+    let limit = container.resources.as_ref()?.limits.as_ref()?.get("memory")?;
+    Some((container.name.clone(), limit.0.clone()))
+}
+
 /// Returns the workload, as `Kind/name`, of a pod whose owner has this `kind` and `name`.
 ///
 /// For a ReplicaSet this is its Deployment, whose name is the ReplicaSet's without the `pod-template-hash` suffix. So
 /// no permission to read ReplicaSets is needed.
 fn workload_name(kind: &str, name: &str, labels: &BTreeMap<String, String>) -> String {
-    let hash = labels.get("pod-template-hash").filter(|_| kind == "ReplicaSet");
-    let deployment = hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-'));
-    match deployment {
-        Some(deployment) => format!("Deployment/{deployment}"),
-        None => format!("{kind}/{name}"),
+    if kind == "ReplicaSet"
+        && let Some(hash) = labels.get("pod-template-hash")
+        && let Some(deployment) = name.strip_suffix(hash).and_then(|rest| rest.strip_suffix('-'))
+    {
+        return format!("Deployment/{deployment}");
     }
+    format!("{kind}/{name}")
 }
 
 fn container(spec: v1::Container, statuses: Option<&[v1::ContainerStatus]>, init: bool) -> Container {

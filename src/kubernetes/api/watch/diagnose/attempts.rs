@@ -122,8 +122,8 @@ struct Failures<'a> {
 
 impl Operation {
     fn has_failed_in(&self, event: &Event) -> bool {
-        let matches = |(reason, text): &(&str, &str)| event.reason == *reason && event.message.contains(text);
-        event.warning && self.failures.iter().any(matches)
+        let mut failures = self.failures.iter();
+        event.warning && failures.any(|(reason, text)| event.reason == *reason && event.message.contains(text))
     }
 
     /// Returns the claim, volume or image that an event is about; empty if no event reports the operation's success.
@@ -155,13 +155,18 @@ pub(super) fn is_certain_pull_failure(message: &str) -> bool {
 /// Returns whether `event` happened during the run, and is about `pod` or one of its claims.
 fn concerns(event: &Event, pod: &Pod) -> bool {
     let is_claim = event.kind == "PersistentVolumeClaim"
-        && (event.name.strip_suffix(&pod.name)).is_some_and(|template| template.ends_with('-'));
+        && event
+            .name
+            .strip_suffix(&pod.name)
+            .is_some_and(|template| template.ends_with('-'));
     !event.predates_run && (event.uid == pod.uid || is_claim)
 }
 
 /// Returns whether a provisioner has begun to create a volume for `pod`.
 pub(super) fn is_provisioning<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>) -> bool {
-    (events.into_iter()).any(|event| event.reason.starts_with("Provisioning") && concerns(event, pod))
+    events
+        .into_iter()
+        .any(|event| event.reason.starts_with("Provisioning") && concerns(event, pod))
 }
 
 /// Returns the stage that `pod` has reached according to its status.
@@ -177,8 +182,11 @@ fn stage_in_status(pod: &Pod) -> Stage {
 
 /// Returns whether a container of `pod` may still be waiting for `image`.
 fn awaits_image(pod: &Pod, image: &str) -> bool {
-    let users = || pod.containers.iter().filter(|container| container.image == image);
-    users().any(|container| matches!(container.state, State::Waiting { .. })) && !users().any(Container::is_running)
+    let mut users = pod.containers.iter().filter(|container| container.image == image);
+    let is_awaited = users
+        .clone()
+        .any(|container| matches!(container.state, State::Waiting { .. }));
+    is_awaited && !users.any(Container::is_running)
 }
 
 /// Returns the failures among `events` that `pod` has not overcome, the most recent one last.
@@ -197,9 +205,10 @@ fn outstanding<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>) -> Ve
         };
         reached = reached.max(operation.stage);
         let subject = operation.subject_of(event);
-        let is_same = |known: &Failures<'_>| known.operation.failures == operation.failures && known.subject == subject;
-        let earlier = found.iter().position(is_same).map(|index| found.remove(index));
-        let mut counts = earlier.map(|earlier| earlier.counts).unwrap_or_default();
+        let earlier = found
+            .iter()
+            .position(|known| known.operation.failures == operation.failures && known.subject == subject);
+        let mut counts = earlier.map(|index| found.remove(index).counts).unwrap_or_default();
         let count = counts.entry(&event.message).or_default();
         *count = event.count.max(*count + 1);
         found.push(Failures {
@@ -223,16 +232,20 @@ pub(super) fn last_failure<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a E
 
 /// Returns an error if an operation for `pod` has failed for a certain reason, or too often.
 pub(super) fn diagnose<'a>(pod: &Pod, events: impl IntoIterator<Item = &'a Event>) -> Option<PodError> {
-    outstanding(pod, events).into_iter().find_map(|failures| {
-        let (operation, Event { reason, message, .. }) = (failures.operation, failures.last);
+    for failures in outstanding(pod, events) {
+        let operation = failures.operation;
+        let Event { reason, message, .. } = failures.last;
         let lasting = failures.counts.iter().filter(|(message, _)| !is_transient(message));
         let count: i32 = lasting.map(|(_, count)| count).sum();
-        let attempts = match operation.is_certain(message) {
-            true => String::new(),
-            false if count >= operation.max_failures => format!(" after {count} attempts"),
-            false => return None,
+        let attempts = if operation.is_certain(message) {
+            String::new()
+        } else if count >= operation.max_failures {
+            format!(" after {count} attempts")
+        } else {
+            continue;
         };
         let predicate = format!("cannot get {}{attempts}: {reason}: {message}", operation.missing);
-        Some(pod.error(operation.code, &predicate))
-    })
+        return Some(pod.error(operation.code, &predicate));
+    }
+    None
 }
