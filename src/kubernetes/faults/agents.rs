@@ -35,6 +35,7 @@ use self::connection::{AgentConnection, Deadlines};
 pub(super) use self::rules::DesiredState;
 use self::rules::{PlacedRules, ServiceAddress, Target, addresses, target};
 use super::{RENEW_TIMEOUT, REQUEST_TIMEOUT};
+use crate::api::refusal::Refusal;
 use crate::api::watch::{self, NamespaceView, PodWatcher};
 use crate::api::{Api, on_node};
 use crate::lifecycle::node_agents::{Agents, placement};
@@ -106,9 +107,10 @@ impl AppliedState {
             } else {
                 self.rules.insert(pod.clone(), (host.to_owned(), rules))
             };
-            let Some((_, earlier)) = earlier.filter(|_| exists) else {
+            if !exists {
                 continue;
-            };
+            }
+            let Some((_, earlier)) = earlier else { continue };
             if restarted && earlier.ends_with_agent() {
                 interrupted.push((pod, Interruption::AgentExited));
             } else if expired {
@@ -164,7 +166,8 @@ impl NodeAgents {
             renewal_requested: Notify::new(),
             idle_connections: Mutex::default(),
         });
-        let (api, followed) = (api.clone(), Arc::clone(&inner));
+        let api = api.clone();
+        let followed = Arc::clone(&inner);
         let following = tasks::spawn(async move {
             let placing = placement::follow(
                 &api,
@@ -190,14 +193,19 @@ impl NodeAgents {
     /// # Errors
     /// `infra/agent-timeout` or an agent's error; a missing pod or mount, if `read_only` is set.
     pub(crate) async fn remount(&self, node: &str, path: &Path, read_only: bool) -> Result<(), InfraError> {
+        let was_mounted = self.try_remount(node, path, read_only).await?;
+        if read_only && !was_mounted {
+            let message = "the node's volume is not mounted in any running pod";
+            return Err(InfraError::new(InfraCode::AgentFailed, message).on_node(node));
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::remount`], but returns whether the node has a pod with that mount.
+    async fn try_remount(&self, node: &str, path: &Path, read_only: bool) -> Result<bool, InfraError> {
         let inner = &self.inner;
-        let message = "the node's volume is not mounted in any running pod";
-        let no_mount = || match read_only {
-            true => Err(InfraError::new(InfraCode::AgentFailed, message).on_node(node)),
-            false => Ok(()),
-        };
-        let Some((host, pod)) = self.pod_of(node).and_then(|pod| Some((pod.host?, pod.uid))) else {
-            return no_mount();
+        let Some((host, pod)) = self.locate(node) else {
+            return Ok(false);
         };
         let request = AgentRequest::Mount {
             pod,
@@ -206,16 +214,10 @@ impl NodeAgents {
         };
         let mut state = inner.applied.lock().await;
         let connection = state.connections.remove(&host);
-        let (connection, absent) = inner
-            .request::<Vec<String>>(
-                &host,
-                connection,
-                &request,
-                Deadlines::allowing_slow_connect(self.inner.limit),
-            )
-            .await?;
+        let deadlines = Deadlines::allowing_slow_connect(inner.limit);
+        let (connection, absent): (_, Vec<String>) = inner.request(&host, connection, &request, deadlines).await?;
         state.connections.insert(host, connection);
-        if absent.is_empty() { Ok(()) } else { no_mount() }
+        Ok(absent.is_empty())
     }
 
     /// Waits until a node agent responds on every cluster node that hosts the run's pods, and checks that each supports
@@ -234,10 +236,13 @@ impl NodeAgents {
             let nodes: Vec<_> = inner
                 .pods
                 .with_view(|view| node_pods(view).filter_map(|pod| pod.node.clone()).collect());
-            nodes.iter().try_for_each(|node| self.addresses(node).map(drop))?;
+            for node in &nodes {
+                self.addresses(node)?;
+            }
         }
-        let hosts: BTreeSet<String> =
-            (inner.pods).with_view(|view| node_pods(view).filter_map(|pod| pod.host.clone()).collect());
+        let hosts: BTreeSet<String> = inner
+            .pods
+            .with_view(|view| node_pods(view).filter_map(|pod| pod.host.clone()).collect());
         let commands = hosts.iter().map(|host| (host.clone(), Vec::new())).collect();
         let mut state = inner.applied.lock().await;
         tokio::select! {
@@ -255,7 +260,7 @@ impl NodeAgents {
         ];
         for (host, connection) in &state.connections {
             for (is_needed, feature, name) in features {
-                if let Some(reason) = connection.info.unsupported.get(&feature).filter(|_| is_needed) {
+                if is_needed && let Some(reason) = connection.info.unsupported.get(&feature) {
                     let message = format!("the cluster node {host} does not support {name}: {reason}");
                     let help = "use a cluster whose nodes have that kernel feature, or remove the fault";
                     return Err(InfraError::new(InfraCode::AgentUnsupported, message).with_help(help));
@@ -273,6 +278,12 @@ impl NodeAgents {
     /// Returns the pod that currently runs a chain node, if any.
     pub(super) fn pod_of(&self, node: &str) -> Option<watch::Pod> {
         self.inner.pods.pod_of(node)
+    }
+
+    /// Returns the cluster node and the UID of a node's pod; `None` if it has no scheduled pod.
+    pub(super) fn locate(&self, node: &str) -> Option<(String, String)> {
+        let pod = self.pod_of(node)?;
+        Some((pod.host?, pod.uid))
     }
 
     /// Applies `change` to the set of faults that should be active, and sends the resulting rules to the node agents.
@@ -420,17 +431,11 @@ impl Dns for LazyAgents {
 
 /// Serves [`NodeAgents::request_renewal`], and records the first error. Never returns.
 async fn renew_on_request(inner: &Inner) {
-    let attempt = |deadline| async move {
-        if lock(&inner.desired).is_empty() {
-            return Ok(());
-        }
-        let mut state = inner.applied.lock().await;
-        inner.apply(&mut state, Deadlines::of_renewal(deadline)).await
-    };
     let mut has_failed = false;
     loop {
         inner.renewal_requested.notified().await;
-        if let Err(error) = renewal::renew_before_expiry(&inner.renewed, inner.lease, attempt).await
+        let renewal = renewal::renew_before_expiry(&inner.renewed, inner.lease, |deadline| inner.renew(deadline));
+        if let Err(error) = renewal.await
             && !has_failed
         {
             has_failed = true;
@@ -443,7 +448,8 @@ async fn renew_on_request(inner: &Inner) {
 /// Resends the fault rules to the node agents whenever a pod is replaced. A node's new pod thus gets the active faults,
 /// and a new node agent takes over the rules before they expire.
 async fn reapply_on_changes(inner: Arc<Inner>) {
-    let (mut pods, mut agents) = (inner.pods.clone(), inner.agents.clone());
+    let mut pods = inner.pods.clone();
+    let mut agents = inner.agents.clone();
     loop {
         let of_agents = tokio::select! {
             () = pods.changed() => false,
@@ -453,12 +459,7 @@ async fn reapply_on_changes(inner: Arc<Inner>) {
             continue;
         }
         let mut state = inner.applied.lock().await;
-        let is_stale = {
-            let has_agent = |(host, _): &PlacedRules| inner.agents.with_view(|view| agent(view, host).is_some());
-            let is_applied = |(pod, rules): (&String, &PlacedRules)| state.rules.get(pod) == Some(rules);
-            of_agents && state.rules.values().all(has_agent)
-                || inner.rules().as_ref().is_ok_and(|rules| !rules.iter().all(is_applied))
-        };
+        let is_stale = of_agents && inner.has_all_agents(&state) || inner.has_unapplied_rules(&state);
         if is_stale
             && let Err(failed) = inner
                 .apply(&mut state, Deadlines::after(connection::CALL_TIMEOUT))
@@ -500,11 +501,31 @@ fn newly_started(view: &NamespaceView, started: &mut BTreeSet<String>) -> Vec<St
 }
 
 impl Inner {
+    async fn renew(&self, deadline: Instant) -> Result<(), InfraError> {
+        if lock(&self.desired).is_empty() {
+            return Ok(());
+        }
+        let mut state = self.applied.lock().await;
+        self.apply(&mut state, Deadlines::of_renewal(deadline)).await
+    }
+
+    /// Returns whether a node agent is running on each cluster node that has acknowledged fault rules.
+    fn has_all_agents(&self, state: &AppliedState) -> bool {
+        let mut placed = state.rules.values();
+        placed.all(|(host, _)| self.agents.with_view(|view| agent(view, host).is_some()))
+    }
+
+    /// Returns whether a pod should have other fault rules than its node agent has acknowledged.
+    fn has_unapplied_rules(&self, state: &AppliedState) -> bool {
+        let Ok(desired) = self.rules() else { return false };
+        desired.iter().any(|(pod, rules)| state.rules.get(pod) != Some(rules))
+    }
+
     /// Sends the desired fault rules of all pods to the node agents, which also postpones the expiry of these rules.
     async fn apply(&self, state: &mut AppliedState, limit: Deadlines) -> Result<(), InfraError> {
         let mut rules = self.rules()?;
         // Pods that no longer have faults get empty rules once, if they still exist.
-        (self.pods).with_view(|view| {
+        self.pods.with_view(|view| {
             state
                 .rules
                 .retain(|uid, _| view.pods.values().any(|pod| pod.uid == *uid))
@@ -551,24 +572,31 @@ impl Inner {
         }
         let mut result = Ok(());
         for (host, pods, done) in join_all(pending).await {
-            result = result.and(done.map(|(connection, absent)| {
-                let agent = (host.as_str(), connection.info.incarnation);
-                for (pod, interruption) in state.record_ack(agent, self.lease.duration(), pods, &absent) {
-                    let error = self.interruption_error(&host, &pod, interruption);
-                    // The receiver is gone once the run is over.
-                    drop(self.records.send(error.into()));
+            let (connection, absent) = match done {
+                Ok(reply) => reply,
+                Err(error) => {
+                    // The first error is returned, after the other agents' acknowledgements have been noted.
+                    result = result.and(Err(error));
+                    continue;
                 }
-                state.connections.insert(host, connection);
-            }));
+            };
+            let agent = (host.as_str(), connection.info.incarnation);
+            for (pod, interruption) in state.record_ack(agent, self.lease.duration(), pods, &absent) {
+                let error = self.interruption_error(&host, &pod, interruption);
+                // The receiver is gone once the run is over.
+                drop(self.records.send(error.into()));
+            }
+            state.connections.insert(host, connection);
         }
+        result?;
         // A fault stays active while its only target is between two pods, although no agent has rules for it then.
         let is_active = !state.rules.is_empty() || !lock(&self.desired).is_empty();
-        result.inspect(|()| *lock(&self.renewed) = is_active.then_some(begun))
+        *lock(&self.renewed) = is_active.then_some(begun);
+        Ok(())
     }
 
     /// Builds the error that reports that a fault on the pod with the UID `pod` was temporarily not in effect.
     fn interruption_error(&self, host: &str, pod: &str, interruption: Interruption) -> InfraError {
-        let named = |view: &NamespaceView| view.pods.values().find(|known| known.uid == pod)?.node.clone();
         let (code, cause) = match interruption {
             Interruption::AgentExited => (
                 InfraCode::AgentTimeout,
@@ -584,27 +612,36 @@ impl Inner {
             ),
         };
         let error = InfraError::new(code, format!("the node agent on {host} {cause}"));
-        on_node(error, self.pods.with_view(named))
+        let node = self
+            .pods
+            .with_view(|view| view.pods.values().find(|known| known.uid == pod)?.node.clone());
+        on_node(error, node)
     }
 
     /// Waits until the pod of a node agent for one of these cluster nodes cannot be created or cannot run, and returns
     /// the error.
     async fn wait_for_pod_error(&self, hosts: &BTreeSet<String>) -> InfraError {
         let mut agents = self.agents.clone();
-        let is_installed = self.daemon_set.is_installed();
-        let is_needed = |pod: &&watch::Pod| pod.host.as_ref().map_or(!is_installed, |host| hosts.contains(host));
         loop {
-            let found = agents.with_view(|view| {
-                let mut needed = view.pods.values().filter(is_needed);
-                let stuck = needed.find_map(|pod| view.diagnose_pod(pod, Instant::now()));
-                let rejected = || pod_creation_error(view, &self.daemon_set.name());
-                stuck.map(InfraError::from).or_else(rejected)
-            });
-            if let Some(error) = found {
+            if let Some(error) = agents.with_view(|view| self.find_pod_error(view, hosts)) {
                 return error;
             }
             agents.tick().await;
         }
+    }
+
+    fn find_pod_error(&self, view: &NamespaceView, hosts: &BTreeSet<String>) -> Option<InfraError> {
+        for pod in view.pods.values() {
+            let is_needed = match &pod.host {
+                Some(host) => hosts.contains(host),
+                // Installed agents also have pods for cluster nodes that the run does not use.
+                None => !self.daemon_set.is_installed(),
+            };
+            if is_needed && let Some(error) = view.diagnose_pod(pod, Instant::now()) {
+                return Some(error.into());
+            }
+        }
+        pod_creation_error(view, &self.daemon_set.name())
     }
 }
 
@@ -615,7 +652,9 @@ fn node_pods(view: &NamespaceView) -> impl Iterator<Item = &watch::Pod> {
 
 /// Returns the node agent's pod on the cluster node `host`, if that pod is running.
 fn agent<'a>(view: &'a NamespaceView, host: &str) -> Option<&'a watch::Pod> {
-    (view.pods.values()).find(|pod| pod.host.as_deref() == Some(host) && pod.is_running())
+    view.pods
+        .values()
+        .find(|pod| pod.host.as_deref() == Some(host) && pod.is_running())
 }
 
 /// Describes the state of the node agent's pod on the cluster node `host`, for an error message.
@@ -638,15 +677,15 @@ fn describe(view: &NamespaceView, host: &str) -> String {
 
 /// Returns an error if the cluster refuses to create the pods of the node agents' DaemonSet `name`.
 fn pod_creation_error(view: &NamespaceView, name: &str) -> Option<InfraError> {
-    let mut own = (view.events.iter().rev()).filter(|event| event.kind == "DaemonSet" && event.name == name);
-    let event = own
-        .next()
-        .filter(|event| !event.predates_run && event.reason == "FailedCreate")?;
-    // The controller retries. A webhook may have been unreachable, or the new namespace may lack its service account.
-    let is_rejection = ["is forbidden", "denied"]
+    let event = view
+        .events
         .iter()
-        .any(|text| event.message.contains(text));
-    if !is_rejection || event.message.contains("error looking up service account") {
+        .rfind(|event| event.kind == "DaemonSet" && event.name == name)?;
+    if event.predates_run || event.reason != "FailedCreate" {
+        return None;
+    }
+    // The controller retries. A webhook may have been unreachable, or the new namespace may lack its service account.
+    if !Refusal::Rejected.matches(&event.message) || Refusal::NoServiceAccount.matches(&event.message) {
         return None;
     }
     let message = format!(

@@ -82,16 +82,11 @@ pub(crate) async fn pause_api_server(
 async fn check_no_other_runs(api: &Api, namespace: &str, scope: &RunScope) -> Result<(), InfraError> {
     let runs = api.list::<Namespace>(None, ANY_RUN).await?;
     let leases = lease::list_shared(api, None).await?.into_iter();
-    let sharing = leases
+    let mut sharing = leases
         .filter(|(_, other)| other != scope)
         .map(|(_, other)| other.namespace);
-    let Some(other) = runs
-        .iter()
-        .map(ResourceExt::name_any)
-        .filter(|run| run != namespace)
-        .chain(sharing)
-        .next()
-    else {
+    let mut namespaces = runs.iter().map(ResourceExt::name_any);
+    let Some(other) = namespaces.find(|run| run != namespace).or_else(|| sharing.next()) else {
         return Ok(());
     };
     let message = format!("an API server outage would also affect the run in {other}");

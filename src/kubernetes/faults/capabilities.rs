@@ -159,12 +159,8 @@ async fn capabilities(
         Ok::<_, InfraError>(api.list::<Node>(None, "").await?)
     };
     let nodes = list_nodes.await;
-    let names = |predicate: fn(&Node) -> bool| {
-        let nodes = nodes.clone()?.into_iter();
-        Ok::<_, InfraError>(nodes.filter(predicate).map(|node| node.name_any()).collect::<Vec<_>>())
-    };
     let spare = async {
-        let open = names(is_schedulable)?;
+        let open = names_of(&nodes, is_schedulable)?;
         // One cluster node for the target, and one for the other nodes.
         kube_nodes::reserve_kube_nodes(api, 1, true, patches).await?;
         Ok(format!("{} schedulable cluster nodes: {}", open.len(), open.join(", ")))
@@ -174,20 +170,32 @@ async fn capabilities(
         Provider::Minikube => storage::check(api, None).await.ok().and_then(|storage| storage.pin),
         _ => None,
     };
-    let workers = names(|node| is_schedulable(node) && !node.labels().contains_key(CONTROL_PLANE));
-    let planes = names(|node| node.labels().contains_key(CONTROL_PLANE));
-    let describe_agents = |source| match source {
+    let workers = names_of(&nodes, |node| {
+        is_schedulable(node) && !node.labels().contains_key(CONTROL_PLANE)
+    });
+    let planes = names_of(&nodes, |node| node.labels().contains_key(CONTROL_PLANE));
+    let source = Box::pin(node_agents::choose(api, "check", namespace)).await;
+    let agents = source.map(|source| match source {
         Source::Installed(_) => "the node agents are installed; kernel features are checked when a run starts",
         Source::Own(_) => "a run may deploy the node agents; kernel features are checked when it starts",
-    };
-    let agents = Box::pin(node_agents::choose(api, "check", namespace)).await;
+    });
     ClusterCapabilities {
         context: cluster.context.clone(),
-        agents: agents.map(|source| describe_agents(source).to_owned()),
+        agents: agents.map(str::to_owned),
         outages: check_outage_targets(cluster, spare.clone().and(workers)).await,
         api_outages: check_outage_targets(cluster, planes).await,
         drains: pin.map_or(spare, |pin| Err(pin.conflict())),
     }
+}
+
+/// Returns the names of the cluster nodes that satisfy `predicate`, or the error with which listing them has failed.
+fn names_of(nodes: &Result<Vec<Node>, InfraError>, predicate: fn(&Node) -> bool) -> Result<Vec<String>, InfraError> {
+    let nodes = nodes.as_ref().map_err(Clone::clone)?;
+    Ok(nodes
+        .iter()
+        .filter(|node| predicate(node))
+        .map(Node::name_any)
+        .collect())
 }
 
 /// Checks that these cluster nodes are running containers of a kind cluster, so that they can be stopped or paused.

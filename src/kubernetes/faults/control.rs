@@ -11,7 +11,6 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::supervise::protocol::{Event, Hello, SupervisorRequest};
 use trialnet_agent::wire::{self, Client, Connection};
 use trialnet_model::error::{InfraCode, InfraError};
+use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::record::oom::OomKill;
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
@@ -136,12 +136,18 @@ pub(crate) struct ConnectionWatch {
 impl ConnectionWatch {
     /// Names the supervisor and the last error if trialnet has never connected to it.
     pub(crate) fn describe_pending(&self) -> Option<String> {
-        let (node, component, status) = (&self.node, &self.component, self.status.borrow());
+        let Self { node, component, .. } = self;
+        let status = self.status.borrow();
+        if status.ever_connected {
+            return None;
+        }
         let reason = match status.reason.as_str() {
             "" => "the first attempt has not ended",
             reason => reason,
         };
-        (!status.ever_connected).then(|| format!("{node}: cannot connect to the supervisor of {component}: {reason}"))
+        Some(format!(
+            "{node}: cannot connect to the supervisor of {component}: {reason}"
+        ))
     }
 }
 
@@ -152,15 +158,43 @@ struct Shared {
     records: mpsc::UnboundedSender<Record>,
     client: Client<SupervisorRequest>,
     status: watch::Sender<ControlStatus>,
+    /// Locked while `client` or `status` is, so neither may be used under this lock.
+    requested: Mutex<Requested>,
+}
+
+/// The changes that steps have requested of a supervisor and its pod.
+#[derive(Debug, Default)]
+struct Requested {
     /// Whether a step is about to delete the supervisor's pod, so that the process exit is not a crash.
-    deletion_expected: AtomicBool,
+    deletion: bool,
     /// Whether a request to stop, kill or crash the process was sent since the process last started.
-    exit_requested: AtomicBool,
-    /// The link faults last sent to the supervisor, to resend after a reconnect; `None` if none were ever sent.
-    shapes: Mutex<Option<Vec<LinkShape>>>,
-    /// The stressors last sent to the supervisor, to resend after a reconnect; `None` if none were ever sent.
-    stress: Mutex<Option<BTreeMap<String, Stress>>>,
-    clock: Mutex<Option<trialnet_model::fault::clock::ClockSkew>>,
+    exit: bool,
+    /// The link faults last sent to the supervisor; `None` if none were ever sent.
+    shapes: Option<Vec<LinkShape>>,
+    /// The stressors last sent to the supervisor; `None` if none were ever sent.
+    stress: Option<BTreeMap<String, Stress>>,
+    /// The clock skew last sent to the supervisor; `None` if none was ever sent.
+    clock: Option<ClockSkew>,
+}
+
+impl Requested {
+    /// Returns the requests that restore the active faults after a reconnect.
+    fn active_faults(&self) -> Vec<SupervisorRequest> {
+        let shapes = self.shapes.clone().map(SupervisorRequest::Shape);
+        let stress = self.stress.clone().map(SupervisorRequest::Stress);
+        let clock = self.clock.map(SupervisorRequest::SkewClock);
+        [shapes, stress, clock].into_iter().flatten().collect()
+    }
+
+    /// Forgets the link faults and stressors that are set to end when their container restarts.
+    fn drop_container_faults(&mut self) {
+        if let Some(shapes) = &mut self.shapes {
+            shapes.retain(|shape| !shape.drops);
+        }
+        if let Some(desired) = &mut self.stress {
+            desired.retain(|_, stress| !stress.drops);
+        }
+    }
 }
 
 impl Shared {
@@ -173,10 +207,11 @@ impl Shared {
     fn set_responds(&self, responds: bool) {
         let mut unresponsive = lock(&self.peer.unresponsive);
         let all_responded = unresponsive.is_empty();
-        match responds {
-            true => unresponsive.remove(&self.peer.component),
-            false => unresponsive.insert(self.peer.component.clone()),
-        };
+        if responds {
+            unresponsive.remove(&self.peer.component);
+        } else {
+            unresponsive.insert(self.peer.component.clone());
+        }
         if unresponsive.is_empty() != all_responded {
             let node = self.peer.node.clone();
             self.record(Record::Supervisor { node, responds });
@@ -185,24 +220,12 @@ impl Shared {
 
     /// Stores the link faults, stressors or clock skew that `request` sets, to resend them to future containers.
     fn remember(&self, request: &SupervisorRequest) {
-        if let SupervisorRequest::Shape(shapes) = request {
-            *lock(&self.shapes) = Some(shapes.clone());
-        }
-        if let SupervisorRequest::Stress(desired) = request {
-            *lock(&self.stress) = Some(desired.clone());
-        }
-        if let SupervisorRequest::SkewClock(skew) = request {
-            *lock(&self.clock) = Some(*skew);
-        }
-    }
-
-    /// Forgets the link faults and stressors that are set to end when their container restarts.
-    fn drop_container_faults(&self) {
-        if let Some(shapes) = lock(&self.shapes).as_mut() {
-            shapes.retain(|shape| !shape.drops);
-        }
-        if let Some(desired) = lock(&self.stress).as_mut() {
-            desired.retain(|_, stress| !stress.drops);
+        let mut requested = lock(&self.requested);
+        match request {
+            SupervisorRequest::Shape(shapes) => requested.shapes = Some(shapes.clone()),
+            SupervisorRequest::Stress(desired) => requested.stress = Some(desired.clone()),
+            SupervisorRequest::SkewClock(skew) => requested.clock = Some(*skew),
+            _ => {}
         }
     }
 }
@@ -216,20 +239,11 @@ impl Control {
             records,
             client: Client::default(),
             status: watch::Sender::default(),
-            deletion_expected: AtomicBool::new(false),
-            exit_requested: AtomicBool::new(false),
-            shapes: Mutex::default(),
-            stress: Mutex::default(),
-            clock: Mutex::default(),
+            requested: Mutex::default(),
         });
         let follower = Follower {
             shared: Arc::clone(&shared),
-            pod: String::new(),
-            container: 0,
-            explained_exits: 0,
-            last_stressors: BTreeMap::new(),
-            last_event: 0,
-            offset: 0,
+            pod: PodState::default(),
             reported_errors: BTreeSet::new(),
         };
         let _task = AbortOnDropHandle::new(tasks::spawn(follower.run(connect)));
@@ -263,12 +277,13 @@ impl Control {
         max_timeout: Duration,
     ) -> Result<T, InfraError> {
         let shared = &self.shared;
-        shared
-            .exit_requested
-            .fetch_or(ends_process(&request), Ordering::Relaxed);
+        if ends_process(&request) {
+            lock(&shared.requested).exit = true;
+        }
         let mut response = shared.client.send(request.clone());
         shared.remember(&request);
-        let (start, mut limit) = (Instant::now(), timeout);
+        let start = Instant::now();
+        let mut limit = timeout;
         loop {
             match tokio::time::timeout_at(start + limit, &mut response).await {
                 Ok(Ok(response)) => return wire::decode(response?),
@@ -278,7 +293,8 @@ impl Control {
                 Ok(Err(_)) | Err(_) => break,
             }
         }
-        let (Peer { node, component, .. }, status) = (&shared.peer, self.status());
+        let Peer { node, component, .. } = &shared.peer;
+        let status = self.status();
         // Other requests may be slow although the supervisor works.
         if status.connected && request == SupervisorRequest::Renew {
             shared.set_responds(false);
@@ -288,9 +304,10 @@ impl Control {
         } else {
             &status.reason
         };
-        let waited = match limit == max_timeout && limit > timeout {
-            true => shared.peer.limit,
-            false => limit.into(),
+        let waited = if limit == max_timeout && limit > timeout {
+            shared.peer.limit
+        } else {
+            limit.into()
         };
         let message =
             format!("the supervisor of {component} did not handle {request:?}: no response within {waited}; {reason}");
@@ -325,32 +342,38 @@ impl Control {
 
     /// Returns the link faults last sent to the supervisor, which it applies to its component's outgoing links.
     pub(crate) fn shapes(&self) -> Vec<LinkShape> {
-        lock(&self.shared.shapes).clone().unwrap_or_default()
+        lock(&self.shared.requested).shapes.clone().unwrap_or_default()
     }
 
     /// Sets whether a step is about to delete the supervisor's pod, so that the process exit is recorded as requested.
     pub(crate) fn expect_deletion(&self, is_expected: bool) {
-        self.shared.deletion_expected.store(is_expected, Ordering::Relaxed);
+        lock(&self.shared.requested).deletion = is_expected;
     }
 }
 
 /// The background task that keeps a supervisor connected across restarts, and records the events that it reports.
 struct Follower {
     shared: Arc<Shared>,
-    /// The UID of the pod whose supervisor was connected last; empty before the first connection.
-    pod: String,
+    pod: PodState,
+    /// The IDs of the supervisor's errors that were already recorded, so that a resent error is ignored.
+    reported_errors: BTreeSet<u64>,
+}
+
+/// The state of the pod whose supervisor was connected last. A new pod gets a new state.
+#[derive(Default)]
+struct PodState {
+    /// The pod's UID; empty before the first connection.
+    uid: String,
     /// The container start count that the supervisor reported at the last connection; a new value means a restart.
     container: u32,
-    /// How many exits of the container in the current pod need no further report from the kubelet.
+    /// How many exits of the container need no further report from the kubelet.
     explained_exits: u32,
     /// The stressors that ran when the connection last broke. They may be reverted before the kubelet reports an exit.
     last_stressors: BTreeMap<String, Stress>,
-    /// The sequence number of the last supervisor event received from the current pod.
+    /// The sequence number of the last event received from the supervisor.
     last_event: u64,
     /// How many times the node's process was started in earlier pods. The supervisor counts only starts in its own pod.
-    offset: u32,
-    /// The IDs of the supervisor's errors that were already recorded, so that a resent error is ignored.
-    reported_errors: BTreeSet<u64>,
+    earlier_starts: u32,
 }
 
 /// The reason why a connection to a supervisor has ended.
@@ -376,7 +399,7 @@ impl Follower {
                 Err((_, reason)) => reason,
             };
             if self.shared.status.borrow().connected {
-                self.last_stressors = lock(&self.shared.stress).clone().unwrap_or_default();
+                self.pod.last_stressors = lock(&self.shared.requested).stress.clone().unwrap_or_default();
                 self.shared.set_responds(false);
             }
             self.shared.status.send_modify(|status| {
@@ -387,7 +410,9 @@ impl Follower {
             self.shared
                 .client
                 .detach(|request| matches!(request, SupervisorRequest::Crash | SupervisorRequest::Exec { .. }));
-            if let Some(exit) = (self.shared.peer.last_exit)().filter(|exit| exit.oom_killed) {
+            if let Some(exit) = (self.shared.peer.last_exit)()
+                && exit.oom_killed
+            {
                 self.switch_pod(exit.pod.clone()).await;
                 self.explain_exit(&exit);
             }
@@ -397,28 +422,28 @@ impl Follower {
 
     /// Returns whether a step caused the container's exit number `count`. A step reaches only a connected container.
     fn is_exit_expected(&self, count: u32) -> bool {
-        let is_requested = count <= self.container && self.shared.exit_requested.load(Ordering::Relaxed);
-        is_requested || self.shared.deletion_expected.load(Ordering::Relaxed)
+        let requested = lock(&self.shared.requested);
+        requested.deletion || requested.exit && count <= self.pod.container
     }
 
     /// Waits until the kubelet has reported `count` exits of the container, unless a step caused the last one.
     async fn wait_for_exit_report(&mut self, count: u32) {
         let deadline = Instant::now() + EXIT_REPORT_TIMEOUT;
-        while self.explained_exits < count && !self.is_exit_expected(count) && Instant::now() < deadline {
-            match (self.shared.peer.last_exit)().filter(|exit| exit.pod == self.pod && exit.count >= count) {
+        while self.pod.explained_exits < count && !self.is_exit_expected(count) && Instant::now() < deadline {
+            match (self.shared.peer.last_exit)().filter(|exit| exit.pod == self.pod.uid && exit.count >= count) {
                 Some(exit) => self.explain_exit(&exit),
                 None => tokio::time::sleep(RECONNECT_DELAY).await,
             }
         }
-        self.explained_exits = self.explained_exits.max(count);
+        self.pod.explained_exits = self.pod.explained_exits.max(count);
     }
 
     /// Records an exit of the container if it is a new OOM kill. The next supervisor reports any other exit.
     fn explain_exit(&mut self, exit: &ContainerExit) {
-        if exit.count <= self.explained_exits {
+        if exit.count <= self.pod.explained_exits {
             return;
         }
-        self.explained_exits = exit.count;
+        self.pod.explained_exits = exit.count;
         if !exit.oom_killed {
             return;
         }
@@ -427,7 +452,7 @@ impl Follower {
             component: &peer.component,
             limit: peer.memory_limit.as_deref(),
         };
-        if let Some(error) = kill.infra_error(&self.last_stressors) {
+        if let Some(error) = kill.infra_error(&self.pod.last_stressors) {
             self.shared.record(error.on_node(&peer.node).into());
         }
         if self.is_exit_expected(exit.count) {
@@ -449,21 +474,26 @@ impl Follower {
     async fn before_exit(&self, by_supervisor: bool) {
         let shared = &self.shared;
         if let Some(before_exit) = &shared.peer.before_exit {
-            let is_requested = shared.exit_requested.load(Ordering::Relaxed) || shared.client.has_pending(ends_process);
-            before_exit((by_supervisor && !is_requested).then(|| self.pod.clone())).await;
+            let was_sent = lock(&shared.requested).exit;
+            let is_requested = was_sent || shared.client.has_pending(ends_process);
+            before_exit((by_supervisor && !is_requested).then(|| self.pod.uid.clone())).await;
         }
     }
 
-    /// Notes that the connection now leads to the pod with the UID `pod`. If that is a new pod, records that the
-    /// process in the old pod has exited.
-    async fn switch_pod(&mut self, pod: String) {
-        if self.pod == pod {
+    /// Notes that the connection now leads to the pod with this `uid`. If that is a new pod, records that the process
+    /// in the old pod has exited.
+    async fn switch_pod(&mut self, uid: String) {
+        if self.pod.uid == uid {
             return;
         }
         self.before_exit(false).await;
         let old = self.shared.status.borrow().clone();
-        let requested = self.shared.deletion_expected.swap(false, Ordering::Relaxed);
+        let requested = std::mem::take(&mut lock(&self.shared.requested).deletion);
         if old.running {
+            let mut tail = Vec::new();
+            if !requested {
+                tail.push("its pod was deleted and replaced".to_owned());
+            }
             self.record_event(NodeEvent::Exited {
                 component: self.shared.peer.component.clone(),
                 pid: old.pid.unwrap_or(0),
@@ -471,75 +501,54 @@ impl Follower {
                 code: None,
                 signal: Some(SIGKILL),
                 requested,
-                tail: (!requested)
-                    .then(|| "its pod was deleted and replaced".to_owned())
-                    .into_iter()
-                    .collect(),
+                tail,
                 cause: None,
             });
         }
-        self.shared.status.send_modify(|status| status.pod.clone_from(&pod));
-        (self.pod, self.container, self.last_event, self.offset) = (pod, 0, 0, old.generation);
-        self.explained_exits = 0;
-        self.last_stressors.clear();
+        self.shared.status.send_modify(|status| status.pod.clone_from(&uid));
+        self.pod = PodState {
+            uid,
+            earlier_starts: old.generation,
+            ..PodState::default()
+        };
     }
 
     /// Authenticates on a new connection to the supervisor, then relays requests and records events until it breaks.
     async fn serve(&mut self, mut connection: Connection) -> Result<!, Disconnect> {
         let shared = Arc::clone(&self.shared);
-        let (after, token) = (self.last_event, shared.peer.token.clone());
-        let hello = connection
-            .call(&SupervisorRequest::Hello { after, token }, HELLO_TIMEOUT)
-            .await??;
-        let Hello { last, container } = wire::decode(hello)?;
-        if last < self.last_event {
+        let hello = SupervisorRequest::Hello {
+            after: self.pod.last_event,
+            token: shared.peer.token.clone(),
+        };
+        let Hello { last, container } = wire::decode(connection.call(&hello, HELLO_TIMEOUT).await??)?;
+        if last < self.pod.last_event {
             // This is not the pod that was looked up: reconnect and start from its first event.
-            self.pod.clear();
+            self.pod.uid.clear();
             return Err(Disconnect::Replaced);
         }
         self.wait_for_exit_report(container.saturating_sub(1)).await;
-        if std::mem::replace(&mut self.container, container) != container {
-            shared.drop_container_faults();
+        if self.pod.container != container {
+            self.pod.container = container;
+            lock(&shared.requested).drop_container_faults();
         }
-        let shapes = lock(&shared.shapes).clone().map(SupervisorRequest::Shape);
-        let stress = lock(&shared.stress).clone().map(SupervisorRequest::Stress);
-        let clock = lock(&shared.clock).map(SupervisorRequest::SkewClock);
-        shapes
-            .iter()
-            .chain(&stress)
-            .chain(&clock)
-            .for_each(|desired| connection.notify(desired));
+        let faults = lock(&shared.requested).active_faults();
+        for request in faults {
+            connection.notify(&request);
+        }
         shared.client.attach(&connection, |request| shared.remember(request));
         shared.status.send_modify(|status| {
-            (status.connected, status.ever_connected) = (true, true);
+            status.connected = true;
+            status.ever_connected = true;
             status.reason.clear();
         });
         loop {
             // The node's state is known only once the events that were missed have been replayed.
-            if self.last_event >= last {
+            if self.pod.last_event >= last {
                 shared.set_responds(true);
             }
             match shared.client.receive(&mut connection).await? {
-                Some(Event::Node { number, mut event, .. }) if number > self.last_event => {
-                    if let NodeEvent::Exited { requested, .. } = event {
-                        self.before_exit(requested).await;
-                    }
-                    self.last_event = number;
-                    if let NodeEvent::Started { generation, .. } | NodeEvent::Exited { generation, .. } = &mut event {
-                        *generation += self.offset;
-                    }
-                    // A new supervisor reports, without a status, the exit that the kubelet may have reported first.
-                    let lacks_status = matches!(
-                        event,
-                        NodeEvent::Exited {
-                            code: None,
-                            signal: None,
-                            ..
-                        }
-                    );
-                    if !lacks_status || shared.status.borrow().running {
-                        self.record_event(event);
-                    }
+                Some(Event::Node { number, event, .. }) if number > self.pod.last_event => {
+                    self.handle_event(number, event).await;
                 }
                 Some(Event::Error { id, error }) => {
                     // The supervisor resends an error if the acknowledgment was lost.
@@ -553,6 +562,29 @@ impl Follower {
         }
     }
 
+    /// Records the supervisor's event with this sequence `number`, which has not been received before.
+    async fn handle_event(&mut self, number: u64, mut event: NodeEvent) {
+        if let NodeEvent::Exited { requested, .. } = event {
+            self.before_exit(requested).await;
+        }
+        self.pod.last_event = number;
+        if let NodeEvent::Started { generation, .. } | NodeEvent::Exited { generation, .. } = &mut event {
+            *generation += self.pod.earlier_starts;
+        }
+        // A new supervisor reports, without a status, the exit that the kubelet may have reported first.
+        let lacks_status = matches!(
+            event,
+            NodeEvent::Exited {
+                code: None,
+                signal: None,
+                ..
+            }
+        );
+        if !lacks_status || self.shared.status.borrow().running {
+            self.record_event(event);
+        }
+    }
+
     /// Records a process start or exit. Updates [`ControlStatus`] only afterwards, so that tasks that wait for the new
     /// status cannot record anything before this event.
     fn record_event(&self, event: NodeEvent) {
@@ -562,8 +594,10 @@ impl Follower {
         });
         self.shared.status.send_modify(|status| match event {
             NodeEvent::Started { pid, generation, .. } => {
-                self.shared.exit_requested.store(false, Ordering::Relaxed);
-                (status.pid, status.generation, status.running) = (Some(pid), generation, true);
+                lock(&self.shared.requested).exit = false;
+                status.pid = Some(pid);
+                status.generation = generation;
+                status.running = true;
             }
             NodeEvent::Exited { .. } => status.running = false,
             NodeEvent::Wiped | NodeEvent::Damaged { .. } => {}

@@ -34,25 +34,22 @@ const MARK_ATTEMPTS: u32 = 5;
 /// Returns the cluster nodes that host the target nodes. Fails if a target is not scheduled, or shares its cluster node
 /// with another node of the network, which the fault would also affect.
 pub(crate) fn target_kube_nodes(view: &NamespaceView, targets: &[NodeName]) -> Result<BTreeSet<String>, InfraError> {
-    let host_of = |node: &NodeName| {
-        let failed = |code, message| InfraError::new(code, message).on_node(node);
-        let host = view.pod_of(node).and_then(|pod| pod.host.clone());
-        let host = host.ok_or_else(|| {
-            failed(
-                InfraCode::KubeNodeMissing,
-                format!("the pod of {node} is not scheduled"),
-            )
-        })?;
+    let mut hosts = BTreeSet::new();
+    for node in targets {
+        let Some(host) = view.pod_of(node).and_then(|pod| pod.host.clone()) else {
+            let message = format!("the pod of {node} is not scheduled");
+            return Err(InfraError::new(InfraCode::KubeNodeMissing, message).on_node(node));
+        };
         if let Some(other) = nodes_on(view, &host).find(|other| !targets.contains(other)) {
             let message = format!(
                 "the pod of {other} is also on the cluster node {host}, but the fault targets only {}",
                 targets.join(", ")
             );
-            return Err(failed(InfraCode::KubeNodeShared, message));
+            return Err(InfraError::new(InfraCode::KubeNodeShared, message).on_node(node));
         }
-        Ok(host)
-    };
-    targets.iter().map(host_of).collect()
+        hosts.insert(host);
+    }
+    Ok(hosts)
 }
 
 /// Returns the chain nodes whose pods are scheduled on the cluster node `host`.
@@ -118,18 +115,17 @@ async fn check_container(kube_node: &str, cluster: &str, expected: &str, code: I
 
 /// Checks that no other run has pods on a cluster node, since they would fail with it.
 async fn check_no_other_runs(api: &Api, kube_node: &str, scope: &RunScope) -> Result<(), InfraError> {
-    let pods = api.list::<Pod>(None, ANY_RUN).await?;
-    let is_hosted = |pod: &&Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(kube_node);
-    let namespace_if_foreign = |pod: &Pod| {
-        pod.namespace()
-            .filter(|namespace| !scope.contains(namespace, &pod.name_any()))
-    };
-    let Some(other) = pods.iter().filter(is_hosted).find_map(namespace_if_foreign) else {
-        return Ok(());
-    };
-    let message = format!("the target cluster node {kube_node} also hosts pods of another run ({other})");
-    let help = "run the scenarios sequentially, or use a cluster with more nodes";
-    Err(InfraError::new(InfraCode::KubeNodeShared, message).with_help(help))
+    for pod in api.list::<Pod>(None, ANY_RUN).await? {
+        if pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) == Some(kube_node)
+            && let Some(other) = pod.namespace()
+            && !scope.contains(&other, &pod.name_any())
+        {
+            let message = format!("the target cluster node {kube_node} also hosts pods of another run ({other})");
+            let help = "run the scenarios sequentially, or use a cluster with more nodes";
+            return Err(InfraError::new(InfraCode::KubeNodeShared, message).with_help(help));
+        }
+    }
+    Ok(())
 }
 
 /// Marks a cluster node as a fault target, by setting `label` to the run's `namespace`. If `label` is [`CORDONED`],
@@ -137,19 +133,18 @@ async fn check_no_other_runs(api: &Api, kube_node: &str, scope: &RunScope) -> Re
 ///
 /// Idempotent. Fails if the cluster node is already unschedulable, or is the target of another fault.
 pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &str) -> Result<(), InfraError> {
-    let refuse = |reason: &str| Err(state_error(kube_node, &format!("cannot be a fault target: {reason}")));
     let mut tries = 0;
-    loop {
+    let reason = loop {
         tries += 1;
         let node = get(api, kube_node).await?;
         match fault_label(&node) {
             Some((key, by)) if by == namespace && key == label => return Ok(()),
-            Some((_, by)) => return refuse(&format!("the run in namespace {by} has an active fault on it")),
+            Some((_, by)) => break format!("the run in namespace {by} has an active fault on it"),
             None if !is_in_service(&node) => {
-                return refuse("it was already cordoned or tainted outside trialnet, and is left unchanged");
+                break "it was already cordoned or tainted outside trialnet, and is left unchanged".to_owned();
             }
             None if label == STOPPED_BY && node.labels().contains_key(CONTROL_PLANE) => {
-                return refuse("it is a control-plane node");
+                break "it is a control-plane node".to_owned();
             }
             None => {}
         }
@@ -161,11 +156,12 @@ pub(crate) async fn mark(api: &Api, kube_node: &str, namespace: &str, label: &st
         }
         match api.merge::<Node>(None, kube_node, &patch).await {
             Ok(true) => return Ok(()),
-            Ok(false) => return refuse("it does not exist"),
+            Ok(false) => break "it does not exist".to_owned(),
             Err(failure) if failure.cause == Cause::Conflict && tries < MARK_ATTEMPTS => {}
             Err(failure) => return Err(failure.into()),
         }
-    }
+    };
+    Err(state_error(kube_node, &format!("cannot be a fault target: {reason}")))
 }
 
 /// Verifies that a cluster node is still cordoned, and labeled with the run's `namespace`.
@@ -180,10 +176,10 @@ pub(crate) async fn verify_cordoned(api: &Api, kube_node: &str, namespace: &str)
 
 /// Verifies that a restored cluster node is schedulable.
 pub(crate) async fn verify_schedulable(api: &Api, kube_node: &str) -> Result<KubeNodeState, InfraError> {
-    match is_in_service(&get(api, kube_node).await?) {
-        true => Ok(KubeNodeState::Schedulable),
-        false => Err(state_error(kube_node, "is still cordoned or tainted")),
+    if !is_in_service(&get(api, kube_node).await?) {
+        return Err(state_error(kube_node, "is still cordoned or tainted"));
     }
+    Ok(KubeNodeState::Schedulable)
 }
 
 async fn get(api: &Api, kube_node: &str) -> Result<Node, InfraError> {

@@ -16,7 +16,7 @@ use trialnet_model::fault::port::PortShape;
 use trialnet_model::{Ms, NodeName};
 use trialnet_tasks::try_join_all;
 
-use crate::faults::agents::{DesiredState, NodeAgents};
+use crate::faults::agents::NodeAgents;
 use crate::faults::udp_probe::{self, UdpProber};
 
 /// Makes the node agents apply exactly these cuts and delays (`shapes`), and packet losses and rate limits (`packets`).
@@ -28,25 +28,36 @@ pub(crate) async fn set_packet_rules(
 ) -> Result<(), InfraError> {
     // The rules cover all ports, and the links between two nodes have the same faults.
     let mut shapes = shapes.to_vec();
-    shapes.dedup_by(|a, b| (&a.link.from, &a.link.to) == (&b.link.from, &b.link.to));
-    let drop_all = |from: &NodeName, to: &NodeName| PacketShape {
+    shapes.dedup_by(|a, b| a.link.from == b.link.from && a.link.to == b.link.to);
+    let mut losses = Vec::new();
+    for LinkShape { link, .. } in shapes.iter().filter(|shape| shape.cut) {
+        losses.push(total_loss(&link.from, &link.to));
+        losses.push(total_loss(&link.to, &link.from));
+    }
+    losses.extend_from_slice(packets);
+    let mut delayed = shapes;
+    delayed.retain(|shape| shape.latency + shape.jitter > Ms(0));
+    let Some(agents) = agents else {
+        if losses.is_empty() && delayed.is_empty() {
+            return Ok(());
+        }
+        return Err(unsupported("drop or delay packets without the node agents"));
+    };
+    agents
+        .update(|desired| {
+            desired.packets = losses;
+            desired.delayed = delayed;
+        })
+        .await
+}
+
+fn total_loss(from: &NodeName, to: &NodeName) -> PacketShape {
+    PacketShape {
         from: from.clone(),
         to: to.clone(),
         loss: 1.0,
         rate: None,
         anomalies: [].into(),
-    };
-    let cuts = (shapes.iter().filter(|shape| shape.cut))
-        .flat_map(|LinkShape { link, .. }| [drop_all(&link.from, &link.to), drop_all(&link.to, &link.from)]);
-    let packets: Vec<_> = cuts.chain(packets.iter().cloned()).collect();
-    let mut delayed = shapes;
-    delayed.retain(|shape| shape.latency + shape.jitter > Ms(0));
-    let is_empty = packets.is_empty() && delayed.is_empty();
-    let replace = |desired: &mut DesiredState| (desired.packets, desired.delayed) = (packets, delayed);
-    match agents {
-        Some(agents) => agents.update(replace).await,
-        None if is_empty => Ok(()),
-        None => Err(unsupported("drop or delay packets without the node agents")),
     }
 }
 
@@ -62,9 +73,10 @@ impl NodeAgents {
         node: &str,
         request: impl FnOnce(String) -> AgentRequest,
     ) -> Result<T, InfraError> {
-        let location = self.pod_of(node).and_then(|pod| Some((pod.host?, pod.uid)));
-        let none = || InfraError::new(InfraCode::Io, "cannot probe links: the node has no scheduled pod").on_node(node);
-        let (host, pod) = location.ok_or_else(none)?;
+        let Some((host, pod)) = self.locate(node) else {
+            let message = "cannot probe links: the node has no scheduled pod";
+            return Err(InfraError::new(InfraCode::Io, message).on_node(node));
+        };
         self.request(&host, &request(pod)).await
     }
 
@@ -76,33 +88,37 @@ impl NodeAgents {
     ) -> Result<Vec<LinkEvidence>, InfraError> {
         let dialed: BTreeSet<&NodeName> = links.iter().map(|link| &link.to).collect();
         let listening = try_join_all(dialed.iter().map(|node| udp_probe::listen(self, node))).await?;
-        let listening = (listening.into_iter()).map(|(ip, ports)| SocketAddr::new(ip, ports.connections));
+        let listening = listening
+            .into_iter()
+            .map(|(ip, ports)| SocketAddr::new(ip, ports.connections));
         let listening: BTreeMap<&NodeName, SocketAddr> = dialed.into_iter().zip(listening).collect();
         let ends: BTreeSet<&NodeName> = links.iter().flat_map(|link| [&link.from, &link.to]).collect();
-        let (listening, timeout) = (&listening, options.timeout);
+        let listening = &listening;
+        let timeout = options.timeout;
         let reached = try_join_all(ends.iter().map(|node| async move {
             let own: Vec<&LinkId> = links.iter().filter(|link| link.from == **node).collect();
             let to = own.iter().map(|link| listening[&link.to]).collect();
-            let request = |pod| AgentRequest::ProbeConnections { pod, to, timeout };
-            let report: ConnectionReport = self.request_about(node, request).await?;
+            let request = self.request_about(node, |pod| AgentRequest::ProbeConnections { pod, to, timeout });
+            let report: ConnectionReport = request.await?;
             let connect_times: BTreeMap<&NodeName, Option<Ms>> =
                 own.into_iter().map(|link| &link.to).zip(report.connect_times).collect();
             Ok::<_, InfraError>((connect_times, report.loopback, report.open))
         }))
         .await?;
         let reached: BTreeMap<&NodeName, _> = ends.into_iter().zip(reached).collect();
-        let evidence = |link: &LinkId| {
+        let mut evidence = Vec::new();
+        for link in links {
             let (connect_times, loopback, open) = &reached[&link.from];
-            let accepted = &reached[&link.to].2;
-            Ok(LinkEvidence {
+            let (_, _, accepted) = &reached[&link.to];
+            evidence.push(LinkEvidence {
                 link: link.clone(),
                 first_byte: connect_times.get(&link.to).copied().flatten(),
-                baseline: loopback.filter(|_| options.baseline),
+                baseline: if options.baseline { *loopback } else { None },
                 open: bytes_received(open.as_deref(), &self.addresses(&link.to)?),
                 accepted: bytes_received(accepted.as_deref(), &self.addresses(&link.from)?),
-            })
-        };
-        links.iter().map(evidence).collect()
+            });
+        }
+        Ok(evidence)
     }
 }
 

@@ -28,9 +28,10 @@ pub(crate) trait UdpProber: Sync {
 /// Opens the probe listeners in a node's pod. Returns the pod's address and their ports.
 pub(crate) async fn listen(pods: &impl UdpProber, node: &str) -> Result<(IpAddr, ProbePorts), InfraError> {
     let ports = pods.request(node, UdpProbe::Listen).await?;
-    let ip = pods.pod_ip(node).and_then(|ip| ip.parse().ok());
-    let missing = || InfraError::new(InfraCode::Io, "the node's pod has no IP address").on_node(node);
-    Ok((ip.ok_or_else(missing)?, ports))
+    let Some(ip) = pods.pod_ip(node).and_then(|ip| ip.parse().ok()) else {
+        return Err(InfraError::new(InfraCode::Io, "the node's pod has no IP address").on_node(node));
+    };
+    Ok((ip, ports))
 }
 
 /// Sends a `burst` of UDP datagrams for each (sender, receiver) pair of nodes, and returns how many arrived.
@@ -61,7 +62,8 @@ pub(crate) async fn probe(
         listeners.keys().copied().zip(try_join_all(received).await?).collect();
     let elapsed = Ms::from(started.elapsed());
     let senders: BTreeMap<&NodeName, (u16, SendTimes)> = sources.into_iter().zip((0..).zip(times)).collect();
-    let evidence = |(from, to): &(NodeName, NodeName)| {
+    let mut evidence = Vec::new();
+    for (from, to) in pairs {
         let (sender, times) = senders[from];
         let counts = received[to].by_sender.get(&sender).copied().unwrap_or_default();
         let anomalies = [
@@ -69,7 +71,7 @@ pub(crate) async fn probe(
             (PacketAnomaly::Reorder, counts.reordered),
             (PacketAnomaly::Corrupt, received[to].corrupted),
         ];
-        PacketEvidence {
+        evidence.push(PacketEvidence {
             from: from.clone(),
             to: to.clone(),
             sent: burst.count,
@@ -77,14 +79,14 @@ pub(crate) async fn probe(
             anomalies: anomalies.into(),
             took: times.burst,
             counted: elapsed.since(times.handshake),
-        }
-    };
-    Ok(pairs.iter().map(evidence).collect())
+        });
+    }
+    Ok(evidence)
 }
 
 async fn received_counts(pods: &impl UdpProber, node: &str, port: u16) -> Result<DatagramCounts, InfraError> {
-    let counts @ DatagramCounts { overrun, .. }: DatagramCounts =
-        pods.request(node, UdpProbe::ReadCounts(port)).await?;
+    let counts: DatagramCounts = pods.request(node, UdpProbe::ReadCounts(port)).await?;
+    let overrun = counts.overrun;
     if overrun > 0 {
         let message = format!("cannot measure packet loss: {overrun} probe datagrams arrived too fast to be counted");
         return Err(InfraError::new(InfraCode::Prober, message).on_node(node));

@@ -52,11 +52,10 @@ impl Deadlines {
 
     /// Returns deadlines of [`REQUEST_TIMEOUT`], or of `limit` while the port-forward is still opening.
     pub(super) fn allowing_slow_connect(limit: Limit) -> Self {
-        let (deadline, opening) = (
-            Instant::now() + REQUEST_TIMEOUT,
-            Instant::now() + limit.duration().max(REQUEST_TIMEOUT),
-        );
-        Self { deadline, opening }
+        Self {
+            deadline: Instant::now() + REQUEST_TIMEOUT,
+            opening: Instant::now() + limit.duration().max(REQUEST_TIMEOUT),
+        }
     }
 }
 
@@ -136,8 +135,11 @@ impl Inner {
         // A pod may have been deleted since the request was built. The agent then reports it as absent.
         pods.extend(request.targets().0.into_iter().cloned());
         let now = SystemTime::now();
-        let is_current = |claims: &Claims| claims.pods == pods && !claims.needs_renewal(now);
-        if !agent.claims.as_ref().is_some_and(is_current) {
+        if agent
+            .claims
+            .as_ref()
+            .is_none_or(|claims| claims.pods != pods || claims.needs_renewal(now))
+        {
             let claims = Claims::new(&self.run, &self.daemon_set.served, pods, now);
             let hello = AgentRequest::Hello {
                 token: claims.sign(&self.daemon_set.key),
@@ -175,19 +177,13 @@ impl Inner {
 pub async fn check_installed(api: &Api, agents: &Agents) -> Result<String, InfraError> {
     let pods = api.list(Some(&agents.namespace), &agents.selector()).await?;
     let pods: Vec<_> = pods.into_iter().map(|pod| convert_pod(pod, None)).collect();
-    let describe = api.kubectl(Some(&agents.namespace), "describe daemonsets,pods");
-    let unusable = |message: String| {
-        InfraError::new(InfraCode::AgentTimeout, message).with_help(format!("for details, run `{describe}`"))
-    };
     if let Some(stopped) = pods.iter().find(|pod| !pod.is_running()) {
-        return Err(unusable(format!(
-            "the pod {} of the installed node agent is not running",
-            stopped.name
-        )));
+        let message = format!("the pod {} of the installed node agent is not running", stopped.name);
+        return Err(unusable(api, agents, message));
     }
-    let pod = pods
-        .first()
-        .ok_or_else(|| unusable("the installed node agent has no pod".to_owned()))?;
+    let Some(pod) = pods.first() else {
+        return Err(unusable(api, agents, "the installed node agent has no pod".to_owned()));
+    };
     let greet = async {
         let stream = port_forward::connect(api.client().clone(), &agents.namespace, &pod.name, PORT).await;
         let mut connection = Connection::new(stream.map_err(|(cause, reason)| AttemptError::Connect(cause, reason))?);
@@ -201,11 +197,16 @@ pub async fn check_installed(api: &Api, agents: &Agents) -> Result<String, Infra
             .map(|container| container.image.clone())
             .unwrap_or_default()),
         Err(AttemptError::Agent(refusal)) => Err(refusal),
-        Err(error) => Err(unusable(format!(
-            "the node agent in the pod {} does not respond: {error}",
-            pod.name
-        ))),
+        Err(error) => {
+            let message = format!("the node agent in the pod {} does not respond: {error}", pod.name);
+            Err(unusable(api, agents, message))
+        }
     }
+}
+
+fn unusable(api: &Api, agents: &Agents, message: String) -> InfraError {
+    let describe = api.kubectl(Some(&agents.namespace), "describe daemonsets,pods");
+    InfraError::new(InfraCode::AgentTimeout, message).with_help(format!("for details, run `{describe}`"))
 }
 
 /// Returns the burst of UDP datagrams that `request` tells a node agent to send; `None` for other requests.

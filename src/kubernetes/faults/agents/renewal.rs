@@ -25,10 +25,9 @@ pub(super) async fn renew_before_expiry<F: Future<Output = Result<(), InfraError
     lease: Ms,
     attempt: impl Fn(Instant) -> F,
 ) -> Result<(), InfraError> {
-    let due = || lock(renewed).map(|start| start + lease.duration() * 4 / 5);
     loop {
         let earliest = Instant::now() + MIN_TIMEOUT;
-        let deadline = due().map_or(earliest, |due| due.max(earliest));
+        let deadline = due(renewed, lease).map_or(earliest, |due| due.max(earliest));
         let error = match timeout_at(deadline + DEADLINE_SLACK, attempt(deadline)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => error,
@@ -38,12 +37,17 @@ pub(super) async fn renew_before_expiry<F: Future<Output = Result<(), InfraError
             }
         };
         tracing::debug!("could not renew the fault leases on the node agents: {error}");
-        match due() {
+        match due(renewed, lease) {
             None => return Ok(()),
             Some(due) if Instant::now() + RETRY_DELAY >= due => return Err(error),
             Some(_) => sleep(RETRY_DELAY).await,
         }
     }
+}
+
+/// Returns the time by which the current lease must be renewed; `None` if there is no lease.
+fn due(renewed: &Mutex<Option<Instant>>, lease: Ms) -> Option<Instant> {
+    lock(renewed).map(|start| start + lease.duration() * 4 / 5)
 }
 
 #[cfg(test)]

@@ -94,12 +94,15 @@ impl DesiredState {
         }
         for node in self.dns.keys().chain(self.disks.keys()) {
             if let Some(rules) = rules_of(&mut rules, view, node) {
-                (rules.dns, rules.disk) = (self.dns.get(node).cloned(), self.disks.get(node).cloned());
+                rules.dns = self.dns.get(node).cloned();
+                rules.disk = self.disks.get(node).cloned();
             }
         }
         for (node, target) in &self.paused {
             let same = view.pod_of(node).is_some_and(|pod| pod.uid == target.pod);
-            if let Some(rules) = rules_of(&mut rules, view, node).filter(|_| same) {
+            if let Some(rules) = rules_of(&mut rules, view, node)
+                && same
+            {
                 rules.paused = target.ids();
             }
         }
@@ -137,12 +140,15 @@ fn packet_rules(
                 PacketAnomaly::Duplicate => (from, receivers.clone()),
                 PacketAnomaly::Corrupt | PacketAnomaly::Reorder => (to, senders.clone()),
             };
-            if let Some(rules) = rules_of(&mut rules, view, node).filter(|_| !peer.is_empty()) {
+            if let Some(rules) = rules_of(&mut rules, view, node)
+                && !peer.is_empty()
+            {
                 rules.anomalies.push(AnomalyRule { anomaly, peer, share });
             }
         }
         if *loss > 0.0
-            && let Some(rules) = rules_of(&mut rules, view, to).filter(|_| !senders.is_empty())
+            && let Some(rules) = rules_of(&mut rules, view, to)
+            && !senders.is_empty()
         {
             match rules
                 .losses
@@ -157,7 +163,8 @@ fn packet_rules(
             }
         }
         if let Some(rate) = *rate
-            && let Some(rules) = rules_of(&mut rules, view, from).filter(|_| !receivers.is_empty())
+            && let Some(rules) = rules_of(&mut rules, view, from)
+            && !receivers.is_empty()
         {
             rules.rate_limits.push(EgressLimit { to: receivers, rate });
         }
@@ -173,10 +180,13 @@ fn add_delays(
     rules: &mut BTreeMap<String, PlacedRules>,
 ) -> Result<(), InfraError> {
     for shape in delayed {
-        let (link, latency, jitter) = (&shape.link, shape.latency, shape.jitter);
+        let LinkShape { latency, jitter, .. } = *shape;
+        let link = &shape.link;
         for (from, to) in [(&link.from, &link.to), (&link.to, &link.from)] {
             let from = addresses(view, services, from)?;
-            if let Some(rules) = rules_of(rules, view, to).filter(|_| !from.is_empty()) {
+            if let Some(rules) = rules_of(rules, view, to)
+                && !from.is_empty()
+            {
                 rules.delays.push(DelayRule { from, latency, jitter });
             }
         }
@@ -189,13 +199,15 @@ fn add_delays(
 /// `began` holds the IDs of the containers that were running at injection. A stressor that is set to end when its
 /// container restarts runs only in these containers.
 fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String, Stress>) -> Vec<CpuStressor> {
-    let is_kept = |(_, stress): &(&String, &Stress)| !stress.drops || began.iter().any(|id| id == container);
-    let stressor = |(fault, stress): (&String, &Stress)| CpuStressor {
-        container: container.to_owned(),
-        fault: fault.clone(),
-        cpu: stress.cpu,
-    };
-    all.iter().filter(is_kept).map(stressor).collect()
+    let is_original = began.iter().any(|id| id == container);
+    all.iter()
+        .filter(|(_, stress)| is_original || !stress.drops)
+        .map(|(fault, stress)| CpuStressor {
+            container: container.to_owned(),
+            fault: fault.clone(),
+            cpu: stress.cpu,
+        })
+        .collect()
 }
 
 /// Returns the entry of `rules` for a node's pod, and inserts it if needed; `None` if the node has no scheduled pod.
@@ -212,18 +224,19 @@ fn rules_of<'a>(
 
 /// Returns the running containers of a node, or only that of `component`. Fails if there are none.
 pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) -> Result<Target, InfraError> {
-    let failed = |message: String| InfraError::new(InfraCode::Io, message).on_node(node);
-    let scheduled = view.pod_of(node).and_then(|pod| Some((pod, pod.host.clone()?)));
-    let (pod, host) = scheduled.ok_or_else(|| failed(format!("{node} has no scheduled pod")))?;
-    let containers: Vec<_> = (pod.main_containers())
+    let Some((pod, host)) = view.pod_of(node).and_then(|pod| Some((pod, pod.host.clone()?))) else {
+        return Err(InfraError::new(InfraCode::Io, format!("{node} has no scheduled pod")).on_node(node));
+    };
+    let containers: Vec<_> = pod
+        .main_containers()
         .filter(|one| one.is_running() && component.is_none_or(|component| one.name == component))
         .map(|one| (one.name.clone(), watch::strip_runtime_prefix(&one.id).to_owned()))
         .collect();
     if containers.is_empty() {
         let all = pod.containers.iter().map(|container| &container.name).join(", ");
-        return Err(failed(format!(
-            "{node} has no running container that the fault can target; its pod has the containers {all}"
-        )));
+        let message =
+            format!("{node} has no running container that the fault can target; its pod has the containers {all}");
+        return Err(InfraError::new(InfraCode::Io, message).on_node(node));
     }
     let pod = pod.uid.clone();
     Ok(Target { host, pod, containers })
@@ -238,32 +251,36 @@ pub(super) fn addresses(
     let Some(pod) = view.pod_of(node) else {
         return Ok(Vec::new());
     };
-    let cannot = |reason: String| {
-        let message = format!("packet faults need pods with their own IPv4 addresses, but {node} {reason}");
-        InfraError::new(InfraCode::AgentUnsupported, message)
-    };
     if pod.host_network {
-        return Err(cannot("uses the host network".to_owned()));
+        return Err(unsupported_address(node, "uses the host network"));
     }
     if pod.is_dual_stack {
-        let error = cannot("also has an IPv6 address, whose traffic would bypass them".to_owned());
+        let error = unsupported_address(node, "also has an IPv6 address, whose traffic would bypass them");
         return Err(error.with_help("use an IPv4 cluster, or only the link faults that the proxies inject"));
     }
     let mut addresses = Vec::new();
     if let Some(ip) = &pod.ip {
-        let not_v4 = |_| cannot(format!("has the non-IPv4 address {ip}"));
-        addresses.push(ip.parse().map_err(not_v4)?);
+        let Ok(address) = ip.parse() else {
+            return Err(unsupported_address(node, &format!("has the non-IPv4 address {ip}")));
+        };
+        addresses.push(address);
     }
-    let selects = |selector: &BTreeMap<String, String>, pod: &watch::Pod| {
-        selector.iter().all(|(key, value)| pod.labels.get(key) == Some(value))
-    };
     for (selector, address) in services {
-        let others = view.pods.values().filter(|other| other.node != pod.node);
-        if selects(selector, pod) && !others.into_iter().any(|other| selects(selector, other)) {
+        let mut others = view.pods.values().filter(|other| other.node != pod.node);
+        if selects(selector, pod) && !others.any(|other| selects(selector, other)) {
             addresses.push(*address);
         }
     }
     Ok(addresses)
+}
+
+fn unsupported_address(node: &str, reason: &str) -> InfraError {
+    let message = format!("packet faults need pods with their own IPv4 addresses, but {node} {reason}");
+    InfraError::new(InfraCode::AgentUnsupported, message)
+}
+
+fn selects(selector: &BTreeMap<String, String>, pod: &watch::Pod) -> bool {
+    selector.iter().all(|(key, value)| pod.labels.get(key) == Some(value))
 }
 
 #[cfg(test)]

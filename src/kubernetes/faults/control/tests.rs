@@ -1,4 +1,5 @@
 use std::assert_matches;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::io::DuplexStream;
 use trialnet_agent::wire::Responder;
