@@ -14,6 +14,6 @@ use trialnet_host::registry::GcReport;
 
 /// Builds a `trialnet gc` report: the resources that remain (`left`), or the success message `done` if none do.
 fn report(done: String, left: Vec<String>) -> GcReport {
-    let done = left.is_empty().then_some(done).into_iter().collect();
+    let done = if left.is_empty() { vec![done] } else { Vec::new() };
     GcReport { done, left }
 }

@@ -46,11 +46,14 @@ async fn remove_from_cluster(run: &str, cluster: &ClusterLocation, timeout: Dura
         Ok(api) => api.with_timeout(timeout),
         Err(error) => return vec![format!("namespace {namespace}: {error}")],
     };
-    let release = || Box::pin(release_privileged(api, run, namespace, timeout));
     // A request from a killed trialnet process may reach the API server after the first release, so there are two. The
     // namespace deletion handles such late requests itself.
-    let (left, _) = tokio::join!(Box::pin(remove_objects(api, run, cluster, timeout)), release());
-    [left, release().await].concat()
+    let (mut left, _) = tokio::join!(
+        Box::pin(remove_objects(api, run, cluster, timeout)),
+        Box::pin(release_privileged(api, run, namespace, timeout)),
+    );
+    left.extend(Box::pin(release_privileged(api, run, namespace, timeout)).await);
+    left
 }
 
 /// Deletes a run's objects in a shared namespace, if any, and its own namespace.

@@ -39,9 +39,10 @@ pub async fn submit(api: &Api, mut objects: Vec<Manifest>, mut options: Options)
         })
     };
     let result = Box::pin(check).await;
-    let deleted = match options.scope.is_shared() {
-        true => teardown::delete_lease(api, &options.scope).await,
-        false => Box::pin(teardown::begin(api, &options.scope.namespace)).await.map(drop),
+    let deleted = if options.scope.is_shared() {
+        teardown::delete_lease(api, &options.scope).await
+    } else {
+        Box::pin(teardown::begin(api, &options.scope.namespace)).await.map(drop)
     };
     // The lease expires anyway.
     if let Err(failure) = deleted {

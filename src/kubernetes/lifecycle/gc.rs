@@ -52,23 +52,21 @@ impl ClusterRun {
     /// Builds the entry for a run's own namespace or its lease. `pods` may include those of other runs.
     fn of(object: &impl Resource, pods: &[Pod]) -> Self {
         let namespace = object.namespace().unwrap_or_else(|| object.name_any());
-        let is_own = |pod: &&Pod| match object.namespace() {
+        let pods = pods.iter().filter(|pod| match object.namespace() {
             Some(_) => pod.labels().get(RUN) == object.labels().get(RUN),
             None => pod.metadata.namespace == object.meta().name,
-        };
-        let pods = pods.iter().filter(is_own);
-        let is_running = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
-        let label = |name| object.labels().get(name).cloned().unwrap_or_default();
+        });
+        let phases = pods.clone().filter_map(|pod| pod.status.as_ref()?.phase.as_deref());
         Self {
             namespace,
-            run: label(RUN),
-            scenario: label(SCENARIO),
+            run: object.labels().get(RUN).cloned().unwrap_or_default(),
+            scenario: object.labels().get(SCENARIO).cloned().unwrap_or_default(),
             owner: object.annotations().get(OWNER).cloned().unwrap_or_default(),
             created: object.creation_timestamp().map(|time| SystemTime::from(time.0)),
             expires: read_expiry(object),
             terminating: is_terminating(object),
-            pods: pods.clone().count(),
-            running: pods.filter(is_running).count(),
+            pods: pods.count(),
+            running: phases.filter(|phase| *phase == "Running").count(),
         }
     }
 }
@@ -115,14 +113,13 @@ pub async fn sweep_shared(api: &Api, namespace: Option<&str>, older_than: Durati
     let mut swept = GcReport::default();
     for (job, scope) in leases.iter().filter(|(job, _)| is_expired(job, older_than)) {
         let ClusterRun { run, namespace, .. } = ClusterRun::of(job, &[]);
-        let (verb, left) = match dry_run {
-            true => ("would remove", Vec::new()),
-            false => (
-                "removed",
-                teardown::remove_from_shared(api, scope, teardown::DEFAULT_TIMEOUT).await,
-            ),
-        };
-        swept.extend(run_report(&run, &format!("{verb} its objects in {namespace}"), &left));
+        if dry_run {
+            let would = format!("would remove its objects in {namespace}");
+            swept.extend(run_report(&run, &would, &[]));
+            continue;
+        }
+        let left = teardown::remove_from_shared(api, scope, teardown::DEFAULT_TIMEOUT).await;
+        swept.extend(run_report(&run, &format!("removed its objects in {namespace}"), &left));
     }
     swept
 }
@@ -137,7 +134,8 @@ pub async fn sweep(api: &Api, older_than: Duration, dry_run: bool, timeout: Dura
     expired.retain(|namespace| is_expired(namespace, older_than));
     let work = stream::iter(expired).map(|run| Box::pin(sweep_one(api, run, older_than, dry_run, timeout)));
     let reports: Vec<_> = work.buffer_unordered(CONCURRENCY).collect().await;
-    let (mut swept, mut removed) = (GcReport::default(), Vec::new());
+    let mut swept = GcReport::default();
+    let mut removed = Vec::new();
     for (namespace, report) in reports.into_iter().flatten() {
         removed.push(namespace);
         swept.extend(report);
@@ -205,8 +203,11 @@ pub async fn sweep_registered(
             },
         };
         let allowed = flags.allow_remote && flags.context.as_ref() == Some(&cluster.context);
-        let remote = (cluster.created.is_none() && !allowed).then(|| provider::remote_reason(cluster));
-        let remote = remote.flatten();
+        let remote = if cluster.created.is_some() || allowed {
+            None
+        } else {
+            provider::remote_reason(cluster)
+        };
         let queryable = remote.is_none().then_some(cluster);
         if !older_than.is_zero() && !Box::pin(is_old(&entry, queryable, older_than)).await {
             continue;
@@ -272,7 +273,8 @@ pub enum ForgetError {
 /// # Errors
 /// If the run is unknown, is still running, or is a local run.
 pub fn forget(state_dir: &Path, run: &str) -> Result<(), ForgetError> {
-    let entry = (registry::list_runs_in(state_dir).into_iter())
+    let entry = registry::list_runs_in(state_dir)
+        .into_iter()
         .find(|entry| entry.run == run)
         .ok_or_else(|| ForgetError::Unknown(run.to_owned()))?;
     if entry.liveness() != RunLiveness::LeftOver {
@@ -287,15 +289,19 @@ pub fn forget(state_dir: &Path, run: &str) -> Result<(), ForgetError> {
 
 /// Deletes the kind clusters that trialnet created and whose run expired at least `older_than` ago.
 pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: bool) -> GcReport {
-    let expired = |namespace: &Namespace| read_expiry(namespace).is_none() || is_expired(namespace, older_than);
     let mut swept = GcReport::default();
     for (name, created) in provider::list_created().await {
         // Check right before deleting, because earlier deletions may have taken minutes. Clusters of registered runs
         // are left to `sweep_registered`.
-        let owned = |entry: RunEntry| entry.cluster.is_some_and(|of| of.created.as_ref() == Some(&name));
-        if registry::list_runs_in(state_dir).into_iter().any(owned)
-            || !Box::pin(provider::is_abandoned(&name, created, ANY_RUN, expired)).await
-        {
+        let runs = registry::list_runs_in(state_dir);
+        let mut clusters = runs.iter().filter_map(|entry| entry.cluster.as_ref());
+        if clusters.any(|cluster| cluster.created.as_ref() == Some(&name)) {
+            continue;
+        }
+        let is_abandoned = provider::is_abandoned(&name, created, ANY_RUN, |namespace: &Namespace| {
+            read_expiry(namespace).is_none() || is_expired(namespace, older_than)
+        });
+        if !Box::pin(is_abandoned).await {
             continue;
         }
         if dry_run {
@@ -304,7 +310,9 @@ pub async fn sweep_clusters(state_dir: &Path, older_than: Duration, dry_run: boo
         }
         match Box::pin(provider::delete_created(&name)).await {
             Ok(()) => swept.done.push(format!("removed the kind cluster {name}")),
-            Err(error) => (swept.left).push(format!("could not remove the kind cluster {name}: {error}")),
+            Err(error) => swept
+                .left
+                .push(format!("could not remove the kind cluster {name}: {error}")),
         }
     }
     swept
@@ -339,11 +347,11 @@ pub async fn connect(flags: &Flags, timeout: Duration) -> Result<Option<Api>, In
 /// Returns the time between `now` and `moment` in whole seconds, and whether `moment` is in the past.
 #[must_use]
 pub fn time_until(moment: SystemTime, now: SystemTime) -> (Ms, bool) {
-    let whole = |span: Duration| Ms::from(Duration::from_secs(span.as_secs()));
-    match moment.duration_since(now) {
-        Ok(ahead) => (whole(ahead), false),
-        Err(error) => (whole(error.duration()), true),
-    }
+    let (span, is_past) = match moment.duration_since(now) {
+        Ok(ahead) => (ahead, false),
+        Err(error) => (error.duration(), true),
+    };
+    (Ms::from(Duration::from_secs(span.as_secs())), is_past)
 }
 
 #[cfg(test)]

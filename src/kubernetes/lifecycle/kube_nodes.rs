@@ -143,10 +143,10 @@ pub(crate) async fn inspect_container(kube_node: &str) -> Result<Option<KindNode
     let inspect = async {
         // Unlike `inspect`, `ps` also succeeds if the container does not exist.
         let names = container_engine::list(engine, &["--all"]).await?;
-        match names.iter().any(|name| name == kube_node) {
-            true => container_engine::inspect(engine, kube_node).await.map(Some),
-            false => Ok(None),
+        if !names.iter().any(|name| name == kube_node) {
+            return Ok(None);
         }
+        container_engine::inspect(engine, kube_node).await.map(Some)
     };
     let found = Box::pin(inspect).await;
     let found = found.context(
@@ -175,9 +175,13 @@ pub(crate) async fn restore(api: &Api, kube_node: &str, namespace: &str) -> Resu
     // A deleted cluster node needs no restoring.
     while let Some(node) = api.get::<Node>(None, kube_node).await? {
         tries += 1;
-        let is_ours = |label: &&str| node.labels().get(*label).is_some_and(|by| by == namespace);
-        let ours = [CORDONED, STOPPED_BY].into_iter().filter(is_ours);
-        let labels: BTreeMap<&str, Option<&str>> = ours.map(|label| (label, None)).collect();
+        // A null in a merge patch removes the label.
+        let mut labels: BTreeMap<&str, Option<&str>> = BTreeMap::new();
+        for label in [CORDONED, STOPPED_BY] {
+            if node.labels().get(label).is_some_and(|by| by == namespace) {
+                labels.insert(label, None);
+            }
+        }
         if labels.is_empty() {
             break;
         }
@@ -201,14 +205,9 @@ pub(crate) async fn restore(api: &Api, kube_node: &str, namespace: &str) -> Resu
 /// Starts or unpauses the docker container of a cluster node. If it is running already, watches it for [`SETTLE_TIME`],
 /// because a dead trialnet process may have left a `docker kill` in progress.
 async fn ensure_running(kube_node: &str) -> Result<(), InfraError> {
-    let status = || async {
-        let found = inspect_container(kube_node).await?.map(|container| container.status);
-        let message = format!("the cluster node {kube_node} has no container on this host");
-        found.ok_or_else(|| InfraError::new(InfraCode::KubeNodeDocker, message))
-    };
     let begun = Instant::now();
     let verb = loop {
-        match status().await?.as_str() {
+        match container_status(kube_node).await?.as_str() {
             "running" if begun.elapsed() >= SETTLE_TIME => return Ok(()),
             "running" => tokio::time::sleep(SETTLE_TIME / 10).await,
             "paused" => break "unpause",
@@ -217,9 +216,17 @@ async fn ensure_running(kube_node: &str) -> Result<(), InfraError> {
     };
     match docker(&[verb, kube_node]).await {
         // Trialnet and the reaper may do this concurrently.
-        Err(_) if status().await? == "running" => Ok(()),
+        Err(_) if container_status(kube_node).await? == "running" => Ok(()),
         done => done.map(drop),
     }
+}
+
+async fn container_status(kube_node: &str) -> Result<String, InfraError> {
+    let Some(container) = inspect_container(kube_node).await? else {
+        let message = format!("the cluster node {kube_node} has no container on this host");
+        return Err(InfraError::new(InfraCode::KubeNodeDocker, message));
+    };
+    Ok(container.status)
 }
 
 /// Restores, within `timeout`, the cluster nodes that the run in `namespace` has cordoned, stopped or paused. Returns a
@@ -270,8 +277,11 @@ async fn list_faulted(api: &Api) -> Result<BTreeSet<(String, String)>, Failure> 
             Err(failure) if failure.cause == Cause::Forbidden => break,
             listed => listed?,
         };
-        let with_run = |node: &Node| Some((node.name_any(), node.labels().get(label)?.clone()));
-        faulted.extend(kube_nodes.iter().filter_map(with_run));
+        for node in kube_nodes {
+            if let Some(namespace) = node.labels().get(label) {
+                faulted.insert((node.name_any(), namespace.clone()));
+            }
+        }
     }
     Ok(faulted)
 }
@@ -281,7 +291,8 @@ async fn restore_or_advise(api: &Api, kube_node: &str, namespace: &str) -> Vec<S
     let Err(error) = restore(api, kube_node, namespace).await else {
         return Vec::new();
     };
-    let (kubectl, docker) = (api.kubectl(None, "uncordon"), container_engine::command());
+    let kubectl = api.kubectl(None, "uncordon");
+    let docker = container_engine::command();
     vec![format!(
         "cluster node {kube_node} is still cordoned or stopped: {error}; restore it with `{kubectl} {kube_node}` or \
          `{docker} start {kube_node}`"
@@ -297,18 +308,19 @@ pub(crate) async fn sweep(api: &Api, deleting: &[String], dry_run: bool) -> GcRe
                 continue;
             }
             let what = format!("cluster node {kube_node}, cordoned or stopped by {namespace}");
-            swept.extend(match dry_run {
-                true => report(format!("would restore {what}"), Vec::new()),
-                false => report(
-                    format!("restored {what}"),
-                    restore_or_advise(api, &kube_node, &namespace).await,
-                ),
-            });
+            if dry_run {
+                swept.extend(report(format!("would restore {what}"), Vec::new()));
+                continue;
+            }
+            let left = restore_or_advise(api, &kube_node, &namespace).await;
+            swept.extend(report(format!("restored {what}"), left));
         }
         Ok::<_, Failure>(())
     };
     if let Err(failure) = Box::pin(work).await {
-        (swept.left).push(format!("cluster nodes may still be cordoned or stopped: {failure}"));
+        swept
+            .left
+            .push(format!("cluster nodes may still be cordoned or stopped: {failure}"));
     }
     swept
 }

@@ -65,10 +65,11 @@ pub(crate) async fn create(api: &Api, options: &mut Options, expiry: Ms) -> Resu
     let created = api.claim(&job).await?;
     options.lease_uid = created["metadata"]["uid"].as_str().map(str::to_owned);
     let gap = find_mutation(&job.value["spec"], &created["spec"]);
-    match options.scope.is_shared() {
-        true => Ok(gap),
-        false => Ok(gap.or(bind_namespace(api, options).await?)),
+    if options.scope.is_shared() {
+        return Ok(gap);
     }
+    let namespace_gap = bind_namespace(api, options).await?;
+    Ok(gap.or(namespace_gap))
 }
 
 /// Creates the run's own namespace, and gives the credentials their permissions in it.
@@ -84,11 +85,12 @@ pub(crate) async fn create_namespace(api: &Api, options: &Options) -> Result<(),
 
 /// Compares the spec of the lease's Job as it was `sent` and as it was `admitted`.
 fn find_mutation(sent: &Value, admitted: &Value) -> Option<CleanupGap> {
-    let fields = ["activeDeadlineSeconds", "ttlSecondsAfterFinished"];
-    let changed = fields.into_iter().find(|field| sent[field] != admitted[field]);
-    changed
-        .or((admitted["suspend"] == true).then_some("suspend"))
-        .map(CleanupGap::JobChanged)
+    for field in ["activeDeadlineSeconds", "ttlSecondsAfterFinished"] {
+        if sent[field] != admitted[field] {
+            return Some(CleanupGap::JobChanged(field));
+        }
+    }
+    (admitted["suspend"] == true).then_some(CleanupGap::JobChanged("suspend"))
 }
 
 /// Makes Kubernetes delete the run's own namespace together with the lease. Both must exist.
@@ -105,12 +107,10 @@ pub(crate) async fn bind_namespace(api: &Api, options: &Options) -> Result<Optio
 
 /// Makes the lease of `run` expire `expiry` from now. Returns whether the lease exists.
 pub(super) async fn renew(api: &Api, run: &str, scope: &RunScope, expiry: Ms) -> Result<bool, Failure> {
-    let (namespace, name) = (Some(scope.namespace.as_str()), scope.name(LEASE));
-    let Some(job) = api
-        .get::<Job>(namespace, &name)
-        .await?
-        .filter(|job| is_live_in(job, run))
-    else {
+    let namespace = Some(scope.namespace.as_str());
+    let name = scope.name(LEASE);
+    let found = api.get::<Job>(namespace, &name).await?;
+    let Some(job) = found.filter(|job| is_live_in(job, run)) else {
         return Ok(false);
     };
     let expires = expires_in(expiry);
@@ -128,14 +128,10 @@ pub(super) async fn renew(api: &Api, run: &str, scope: &RunScope, expiry: Ms) ->
 ///
 /// The deadline grows by as much as the annotation does, so the clocks of the host and the cluster need not agree.
 fn extend_deadline(job: &Job, expires: &str) -> Option<i64> {
-    let added = humantime::parse_rfc3339(expires)
-        .ok()?
-        .duration_since(read_expiry(job)?)
-        .ok()?;
-    job.spec
-        .as_ref()?
-        .active_deadline_seconds?
-        .checked_add_unsigned(added.as_secs())
+    let expires = humantime::parse_rfc3339(expires).ok()?;
+    let added = expires.duration_since(read_expiry(job)?).ok()?;
+    let deadline = job.spec.as_ref()?.active_deadline_seconds?;
+    deadline.checked_add_unsigned(added.as_secs())
 }
 
 /// Keeps `trialnet gc` from deleting the namespace of `run` for `expiry`. Returns whether the namespace exists.
@@ -165,11 +161,11 @@ pub(crate) async fn list_shared(api: &Api, namespace: Option<&str>) -> Result<Ve
         Err(failure) if failure.cause == Cause::Forbidden && namespace.is_none() => Vec::new(),
         listed => listed?,
     };
-    let with_scope = |job: Job| {
+    let leases = jobs.into_iter().filter_map(|job| {
         let scope = RunScope::shared(&job.namespace()?, job.labels().get(RUN)?);
         (job.name_any() == scope.name(LEASE)).then_some((job, scope))
-    };
-    Ok(jobs.into_iter().filter_map(with_scope).collect())
+    });
+    Ok(leases.collect())
 }
 
 #[cfg(test)]

@@ -44,9 +44,10 @@ impl Agents {
 
     /// Returns the name of the agents' DaemonSet.
     pub(crate) fn name(&self) -> String {
-        match self.is_installed() {
-            true => NAME.to_owned(),
-            false => node_agents::own_name(&self.owner),
+        if self.is_installed() {
+            NAME.to_owned()
+        } else {
+            node_agents::own_name(&self.owner)
         }
     }
 
@@ -114,12 +115,13 @@ pub async fn choose(api: &Api, run: &str, existing: Option<&str>) -> Result<Sour
         (Err(_), _) => format!("the credentials cannot connect to the one in {SYSTEM}"),
     };
     let system = api.get_if_allowed::<Namespace>(None, SYSTEM).await?;
-    let namespace = match system.is_some_and(|system| !is_terminating(&system)) {
-        true => SYSTEM.to_owned(),
-        false => own_namespace(run),
+    let namespace = match system {
+        Some(system) if !is_terminating(&system) => SYSTEM.to_owned(),
+        _ => own_namespace(run),
     };
     for activity in [Activity::OwnAgents(&namespace), Activity::EmptyNamespace(&namespace)] {
-        if access::reject_missing(activity, &access::find_missing(api, activity, &BTreeSet::new()).await?).is_err() {
+        let missing = access::find_missing(api, activity, &BTreeSet::new()).await?;
+        if access::reject_missing(activity, &missing).is_err() {
             let flag = existing
                 .map(|namespace| format!(" --namespace {namespace}"))
                 .unwrap_or_default();
@@ -154,11 +156,12 @@ pub(crate) async fn deploy(api: &Api, options: &Options, namespace: &str, served
 
 /// Builds the objects of a run's own agents, starting with their `namespace` unless that is the administrator's.
 fn own_objects(options: &Options, namespace: &str, key: (&str, &str)) -> Vec<Manifest> {
-    let created = (namespace != SYSTEM).then(|| node_agents::namespace(options, namespace, &options.run));
-    created
-        .into_iter()
-        .chain(node_agents::for_run(options, namespace, key))
-        .collect()
+    let mut objects = Vec::new();
+    if namespace != SYSTEM {
+        objects.push(node_agents::namespace(options, namespace, &options.run));
+    }
+    objects.extend(node_agents::for_run(options, namespace, key));
+    objects
 }
 
 /// Submits the objects and the pod of a run's own agents in `namespace` as a dry run. Creates that namespace for the
@@ -190,10 +193,14 @@ pub async fn check_admission(api: &Api, options: &Options, namespace: &str) -> R
 
 /// Deletes a run's own agents, if it has any, without waiting. Returns whether they have a namespace of their own.
 pub(super) async fn begin_removal(api: &Api, run: &str) -> Result<bool, Failure> {
+    let name = node_agents::own_name(run);
     // Credentials that may not do this cannot have deployed agents.
-    match (api.delete::<DaemonSet>(Some(SYSTEM), &node_agents::own_name(run), &DeleteParams::background())).await {
-        Err(failure) if failure.cause != Cause::Forbidden => return Err(failure),
-        _ => {}
+    if let Err(failure) = api
+        .delete::<DaemonSet>(Some(SYSTEM), &name, &DeleteParams::background())
+        .await
+        && failure.cause != Cause::Forbidden
+    {
+        return Err(failure);
     }
     let namespace = own_namespace(run);
     let exists = api.get_if_allowed::<Namespace>(None, &namespace).await?.is_some();

@@ -150,7 +150,8 @@ struct Outcome {
 /// Runs the reaper: the helper process that deletes a run's namespace, even after trialnet has died.
 pub fn run(args: &ReaperArgs) -> ExitCode {
     process_group::run(Box::pin(async {
-        let (mut connection, signals) = (Connection::stdio()?, Signals::install()?);
+        let mut connection = Connection::stdio()?;
+        let signals = Signals::install()?;
         if let Some((Request::Setup(setup), responder)) = connection.next_request().await {
             match args.lease {
                 None => Box::pin(serve_run(&setup, responder, &mut connection, signals)).await,
@@ -192,11 +193,11 @@ async fn serve_run(setup: &Setup, ready: Responder, connection: &mut Connection,
         }
         Some((Request::Teardown(timeout), responder)) => tear_down(setup, timeout, responder).await,
         // Trialnet has died or has sent an invalid request.
-        _ => drop(
+        _ => {
             setup
                 .clean_up(setup.limit.duration().max(teardown::DEFAULT_TIMEOUT))
-                .await,
-        ),
+                .await;
+        }
     }
 }
 
@@ -223,9 +224,8 @@ async fn wait_for_end(
     }
     let rescue = rescue?;
     let save = async {
-        rescue
-            .save(&connect(&setup.cluster).await?.with_timeout(setup.limit), &setup.run)
-            .await
+        let api = connect(&setup.cluster).await?.with_timeout(setup.limit);
+        rescue.save(&api, &setup.run).await
     };
     if let Err(error) = Box::pin(save).await {
         // Standard error is the reaper's log. There is nowhere to report a failure to write it.
@@ -289,7 +289,8 @@ async fn extend_expiry(setup: &Setup, outbox: &Outbox) {
     } = setup;
     let scope = RunScope::of_run(run, &cluster.namespace, cluster.shared_namespace.as_deref());
     let api = OnceCell::new();
-    let (mut had_namespace, mut had_lease) = (false, false);
+    let mut had_namespace = false;
+    let mut had_lease = false;
     let mut renewed_at = Instant::now();
     let error = loop {
         tokio::time::sleep(setup.renewal.duration()).await;
@@ -390,29 +391,37 @@ struct Launcher {
 
 impl Launcher {
     async fn launch(&self, name: &'static str, args: &[String]) -> Result<Helper<Request>, InfraError> {
-        let (records, ending) = (self.records.clone(), self.ending.clone());
-        let record = move |error: InfraError| {
-            if !ending.is_cancelled() {
-                drop(records.send(error.into()));
-            }
-        };
-        let on_exit = record.clone();
-        let on_event = move |(Ok(error) | Err(error)): Result<InfraError, InfraError>| record(error);
-        let spawn = || {
-            registry::prepare(&self.setup.state_dir)?;
-            let log = std::fs::File::options().create(true).append(true).open(&self.log)?;
-            let mut command = Command::new(&self.exe);
-            command
-                .args(["reaper", "--run", &self.setup.run])
-                .args(args)
-                .stderr(log);
-            Helper::spawn(name, &mut command, on_event, on_exit)
-        };
-        let helper = spawn().context(InfraCode::SupervisorSetup, format!("cannot start the {name}"))?;
+        let spawned = self.spawn(name, args);
+        let helper = spawned.context(InfraCode::SupervisorSetup, format!("cannot start the {name}"))?;
         helper
             .request::<()>(Request::Setup(self.setup.clone().into()), self.setup.request_timeout())
             .await?;
         Ok(helper)
+    }
+
+    fn spawn(&self, name: &'static str, args: &[String]) -> std::io::Result<Helper<Request>> {
+        registry::prepare(&self.setup.state_dir)?;
+        let log = std::fs::File::options().create(true).append(true).open(&self.log)?;
+        let mut command = Command::new(&self.exe);
+        command
+            .args(["reaper", "--run", &self.setup.run])
+            .args(args)
+            .stderr(log);
+        let record = self.error_recorder();
+        // Each event of a reaper is an error, and so is an event that cannot be read.
+        let on_event = move |(Ok(error) | Err(error)): Result<InfraError, InfraError>| record(error);
+        Helper::spawn(name, &mut command, on_event, self.error_recorder())
+    }
+
+    /// Returns a function that records an error, unless the run is ending.
+    fn error_recorder(&self) -> impl Fn(InfraError) + Send + use<> {
+        let records = self.records.clone();
+        let ending = self.ending.clone();
+        move |error| {
+            if !ending.is_cancelled() {
+                drop(records.send(error.into()));
+            }
+        }
     }
 }
 
@@ -469,8 +478,10 @@ impl Reaper {
     /// That process reverts the run's cluster node faults if `renew_lease` is not called for `duration`.
     pub(crate) async fn acquire_lease(&self, duration: Ms) -> Result<(), InfraError> {
         let args = ["--lease".to_owned(), duration.0.to_string()];
-        let launch = || self.launcher.launch("reaper for cluster node faults", &args);
-        let holder = self.lease_holder.get_or_try_init(launch).await?;
+        let holder = self
+            .lease_holder
+            .get_or_try_init(|| self.launcher.launch("reaper for cluster node faults", &args))
+            .await?;
         holder
             .request(Request::RenewLease, self.launcher.setup.request_timeout())
             .await
@@ -492,12 +503,11 @@ impl Reaper {
     /// Cancel safe: a later call waits for the same teardown, with the first call's timeout.
     pub async fn teardown(&self, timeout: Duration) -> Vec<String> {
         self.launcher.ending.cancel();
-        let start = || {
-            remove(Arc::clone(&self.main), self.launcher.setup.clone(), timeout)
-                .boxed()
-                .shared()
-        };
-        let left = self.leftovers.get_or_init(start).clone().await;
+        let removal = self.leftovers.get_or_init(|| {
+            let setup = self.launcher.setup.clone();
+            remove(Arc::clone(&self.main), setup, timeout).boxed().shared()
+        });
+        let left = removal.clone().await;
         if let Some(holder) = self.lease_holder.get() {
             holder.wait_or_kill(None).await;
         }

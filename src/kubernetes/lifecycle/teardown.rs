@@ -94,14 +94,12 @@ pub(super) async fn begin(api: &Api, namespace: &str) -> Result<bool, Failure> {
     let (pods, volumes) = tokio::join!(api.list::<Pod>(Some(namespace), ""), volumes(api, scope));
     // The API server deletes a collection one by one, and the kubelet's work on the first pods delays the others.
     let at_once = &DeleteParams::default().grace_period(0);
-    let delete = |pod: Pod| async move {
-        api.delete::<Pod>(Some(namespace), &pod.name_any(), at_once)
-            .await
-            .map(drop)
-    };
     stream::iter(pods?)
         .map(Ok)
-        .try_for_each_concurrent(CONCURRENCY, delete)
+        .try_for_each_concurrent(CONCURRENCY, |pod: Pod| async move {
+            api.delete::<Pod>(Some(namespace), &pod.name_any(), at_once).await?;
+            Ok::<_, Failure>(())
+        })
         .await?;
     Ok(volumes.iter().flatten().all(is_deleted_with_claim))
 }
@@ -330,15 +328,16 @@ async fn list_remaining(api: &Api, scope: &RunScope) -> Result<Vec<String>, Fail
 /// Describes the run's objects of one kind.
 async fn remaining<K: Kind>(api: &Api, scope: &RunScope) -> Result<Vec<String>, Failure> {
     let namespace = &scope.namespace;
-    let describe = |object: K| {
-        let (kind, name) = (K::kind(&()), object.name_any());
-        match object.finalizers().join(", ").as_str() {
+    let kind = K::kind(&());
+    let mut left = Vec::new();
+    for object in api.list::<K>(Some(namespace), &scope.selector()).await? {
+        let name = object.name_any();
+        left.push(match object.finalizers().join(", ").as_str() {
             "" => format!("{kind} {name} in {namespace}"),
             finalizers => format!("{kind} {name}, blocked by the finalizer {finalizers}, in {namespace}"),
-        }
-    };
-    let objects = api.list::<K>(Some(namespace), &scope.selector()).await?;
-    Ok(objects.into_iter().map(describe).collect())
+        });
+    }
+    Ok(left)
 }
 
 /// Waits until the PersistentVolumes of a removed run are gone. Returns a description of each one that remains.
@@ -360,8 +359,10 @@ async fn remove_volumes(api: &Api, scope: &RunScope, timeout: Duration) -> Vec<S
             };
             let kept = join_all(left.iter().map(|volume| reclaim_volume(api, volume))).await;
             if Instant::now() + pause >= deadline || kept.iter().all(Option::is_some) {
-                let describe = |(volume, kept)| describe_volume(volume, namespace, kept);
-                return left.iter().zip(kept).map(describe).collect();
+                let left = left.iter().zip(kept);
+                return left
+                    .map(|(volume, kept)| describe_volume(volume, namespace, kept))
+                    .collect();
             }
             tokio::time::sleep(pause).await;
         }
@@ -380,13 +381,11 @@ async fn remove_volumes(api: &Api, scope: &RunScope, timeout: Duration) -> Vec<S
 /// Lists the PersistentVolumes that are or were bound to a claim of the run.
 async fn volumes(api: &Api, scope: &RunScope) -> Result<Vec<PersistentVolume>, Failure> {
     let mut all = api.list::<PersistentVolume>(None, "").await?;
-    let is_own = |claim: &ObjectReference| {
-        scope.contains(
-            claim.namespace.as_deref().unwrap_or_default(),
-            claim.name.as_deref().unwrap_or_default(),
-        )
-    };
-    all.retain(|volume| claim_of(volume).is_some_and(is_own));
+    all.retain(|volume| {
+        let Some(claim) = claim_of(volume) else { return false };
+        let namespace = claim.namespace.as_deref().unwrap_or_default();
+        scope.contains(namespace, claim.name.as_deref().unwrap_or_default())
+    });
     Ok(all)
 }
 
@@ -411,17 +410,25 @@ async fn reclaim_volume(api: &Api, volume: &PersistentVolume) -> Option<String> 
     }
     let patch = json!({ "metadata": { "uid": volume.uid() }, "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
     let failure = api.merge::<PersistentVolume>(None, &name, &patch).await.err()?;
+    if failure.cause.is_transient() {
+        return None;
+    }
     let manual = json!({ "spec": patch["spec"] });
     let command = api.kubectl(None, &format!("patch persistentvolume {name} -p '{manual}'"));
     let reason = format!(
         "its reclaim policy is Retain and could not be changed: {}",
         failure.message
     );
-    (!failure.cause.is_transient()).then(|| format!("{reason}; to have Kubernetes delete the volume, run `{command}`"))
+    Some(format!(
+        "{reason}; to have Kubernetes delete the volume, run `{command}`"
+    ))
 }
 
 fn is_deleted_with_claim(volume: &PersistentVolume) -> bool {
-    (volume.spec.iter()).all(|spec| spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"))
+    volume
+        .spec
+        .iter()
+        .all(|spec| spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"))
 }
 
 fn claim_of(volume: &PersistentVolume) -> Option<&ObjectReference> {
