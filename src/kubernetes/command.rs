@@ -87,7 +87,8 @@ impl Invocation {
 
     /// Runs the command and returns its stdout.
     pub(crate) async fn output(mut self) -> Result<String, CommandError> {
-        let (timeout, mut stderr) = (self.timeout, Vec::new());
+        let timeout = self.timeout;
+        let mut stderr = Vec::new();
         let reason = match tokio::time::timeout(timeout.duration(), self.run(&mut stderr)).await {
             Ok(Ok(stdout)) => return Ok(stdout),
             Ok(Err(reason)) => reason,
@@ -110,9 +111,13 @@ impl Invocation {
             io::ErrorKind::NotFound => Reason::NotFound(self.command.as_std().get_program().display().to_string()),
             _ => Reason::Io(error),
         })?;
-        let writer = self.stdin.take().zip(child.stdin.take());
-        let writer = writer.map(|(write, pipe)| (write, pipe.into_owned_fd()));
-        let writer = writer.map(|(write, pipe)| tasks::spawn_blocking(move || write(pipe?.into())));
+        let mut writer = None;
+        if let Some(write) = self.stdin.take()
+            && let Some(pipe) = child.stdin.take()
+        {
+            let pipe = pipe.into_owned_fd();
+            writer = Some(tasks::spawn_blocking(move || write(pipe?.into())));
+        }
         let mut pipe = child.stderr.take().expect("stderr is piped");
         let (output, _) = futures::join!(child.wait_with_output(), pipe.read_to_end(stderr));
         let output = output?;

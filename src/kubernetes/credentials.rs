@@ -30,12 +30,6 @@ pub async fn read(api: &Api, requested: &[PullSecret]) -> Result<Credentials, In
 
 async fn read_one(api: &Api, requested: &PullSecret) -> Result<ByteString, InfraError> {
     let PullSecret { namespace, name } = requested;
-    let unusable = |reason: &str| {
-        InfraError::new(
-            InfraCode::PullSecret,
-            format!("the Secret {requested} in `pull_secrets` {reason}"),
-        )
-    };
     let found = match api.get::<Secret>(Some(namespace), name).await {
         Err(failure) if failure.cause == Cause::Forbidden => {
             let help = format!("`trialnet rbac --pull-secret {requested}` prints a sufficient role");
@@ -48,14 +42,19 @@ async fn read_one(api: &Api, requested: &PullSecret) -> Result<ByteString, Infra
             format!("create secret docker-registry {name} --docker-server=… --docker-username=… --docker-password=…");
         let create = api.kubectl(Some(namespace), &create);
         let help = format!("create it with `{create}`, or write \"namespace/name\" for a Secret in another namespace");
-        return Err(unusable("does not exist").with_help(help));
+        return Err(unusable(requested, "does not exist").with_help(help));
     };
     let kind = found.type_.unwrap_or_default();
     if kind != TYPE {
-        return Err(unusable(&format!("has type {kind}, not {TYPE}")));
+        return Err(unusable(requested, &format!("has type {kind}, not {TYPE}")));
     }
     let value = found.data.and_then(|mut data| data.remove(KEY));
-    value.ok_or_else(|| unusable(&format!("has no key {KEY}")))
+    value.ok_or_else(|| unusable(requested, &format!("has no key {KEY}")))
+}
+
+fn unusable(secret: &PullSecret, reason: &str) -> InfraError {
+    let message = format!("the Secret {secret} in `pull_secrets` {reason}");
+    InfraError::new(InfraCode::PullSecret, message)
 }
 
 #[cfg(test)]

@@ -51,14 +51,16 @@ pub(super) fn files(explicit: Option<&Path>) -> Vec<PathBuf> {
 /// Returns the equivalent of client-go's `InClusterConfig`; `None` outside a pod that has a service account token.
 fn from_service_account() -> Option<Kubeconfig> {
     let directory = Path::new("/var/run/secrets/kubernetes.io/serviceaccount");
-    let token = Some(directory.join("token")).filter(|file| file.exists())?;
-    let (host, port) = (
-        env::var("KUBERNETES_SERVICE_HOST")?,
-        env::var("KUBERNETES_SERVICE_PORT")?,
-    );
-    let server = match host.contains(':') {
-        true => format!("https://[{host}]:{port}"),
-        false => format!("https://{host}:{port}"),
+    let token = directory.join("token");
+    if !token.exists() {
+        return None;
+    }
+    let host = env::var("KUBERNETES_SERVICE_HOST")?;
+    let port = env::var("KUBERNETES_SERVICE_PORT")?;
+    let server = if host.contains(':') {
+        format!("https://[{host}]:{port}")
+    } else {
+        format!("https://{host}:{port}")
     };
     let cluster = json!({ "server": server, "certificate-authority": directory.join("ca.crt") });
     let config = json!({
@@ -85,10 +87,6 @@ fn select_files(explicit: Option<&Path>, variable: Option<&OsStr>, home: Option<
 /// # Errors
 /// `infra/cluster-config` if none exists, or one cannot be read or parsed.
 pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, InfraError> {
-    let failed = |cause: BoxError| {
-        let error = InfraError::new(InfraCode::ClusterConfig, "cannot load a kubeconfig").caused_by(cause);
-        error.with_help("specify one with --kubeconfig or KUBECONFIG, or create a kind cluster with --create")
-    };
     let mut merged: Option<Kubeconfig> = None;
     let mut missing = Vec::new();
     for file in files {
@@ -96,27 +94,31 @@ pub(super) fn load(files: &[PathBuf]) -> Result<Kubeconfig, InfraError> {
             Ok(mut next) => {
                 unset_empty_values(&mut next);
                 let both = merged.unwrap_or_default().merge(next);
-                merged = Some(both.map_err(|error| failed(error.into()))?);
+                merged = Some(both.map_err(load_error)?);
             }
             Err(KubeconfigError::ReadConfig(error, _)) if error.kind() == io::ErrorKind::NotFound => {
                 missing.push(format!("{}: {error}", file.display()));
             }
-            Err(error) => return Err(failed(format!("{}: {}", file.display(), with_causes(&error)).into())),
+            Err(error) => return Err(load_error(format!("{}: {}", file.display(), with_causes(&error)))),
         }
     }
     if files.is_empty() {
         merged = from_service_account();
         missing.push("no file is specified".to_owned());
     }
-    merged.ok_or_else(|| failed(missing.join(", ").into()))
+    merged.ok_or_else(|| load_error(missing.join(", ")))
+}
+
+fn load_error(cause: impl Into<BoxError>) -> InfraError {
+    InfraError::new(InfraCode::ClusterConfig, "cannot load a kubeconfig")
+        .caused_by(cause.into())
+        .with_help("specify one with --kubeconfig or KUBECONFIG, or create a kind cluster with --create")
 }
 
 /// Replaces empty strings in `config` with `None`, as client-go does. kubectl itself writes `current-context: ""`.
 fn unset_empty_values(config: &mut Kubeconfig) {
-    let unset = |value: &mut Option<String>| drop(value.take_if(|text| text.is_empty()));
-    // `kube` has resolved an empty path to the directory of the file.
-    let unset_path = |value: &mut Option<String>| drop(value.take_if(|path| path.ends_with('/')));
-    (config.kind, config.api_version) = (None, None);
+    config.kind = None;
+    config.api_version = None;
     unset(&mut config.current_context);
     for cluster in config.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
         unset(&mut cluster.server);
@@ -138,6 +140,15 @@ fn unset_empty_values(config: &mut Kubeconfig) {
             drop(secret.take_if(|secret| secrecy::ExposeSecret::expose_secret(secret).is_empty()));
         }
     }
+}
+
+fn unset(value: &mut Option<String>) {
+    value.take_if(|text| text.is_empty());
+}
+
+fn unset_path(value: &mut Option<String>) {
+    // `kube` has resolved an empty path to the directory of the file.
+    value.take_if(|path| path.ends_with('/'));
 }
 
 /// Returns ` (available: a, b)` with the kubeconfig's context names, to append to a message; empty if there are none.
@@ -174,16 +185,14 @@ impl Context {
     }
 
     fn resolve_with(config: &Kubeconfig, name: &str, var: &dyn Fn(&str) -> Option<String>) -> Result<Self, InfraError> {
-        let failed = |message: String| InfraError::new(InfraCode::ClusterConfig, message);
         let context = config.contexts.iter().find(|named| named.name == name);
-        let context = context.and_then(|named| named.context.as_ref());
-        let unknown = || failed(format!("the kubeconfig has no context {name}{}", list_contexts(config)));
-        let context = context.ok_or_else(unknown)?;
+        let Some(context) = context.and_then(|named| named.context.as_ref()) else {
+            let message = format!("the kubeconfig has no context {name}{}", list_contexts(config));
+            return Err(InfraError::new(InfraCode::ClusterConfig, message));
+        };
         let invalid = |problem: &str| {
-            failed(format!(
-                "the cluster {} of the context {name} {problem}",
-                context.cluster
-            ))
+            let message = format!("the cluster {} of the context {name} {problem}", context.cluster);
+            InfraError::new(InfraCode::ClusterConfig, message)
         };
         let cluster = config.clusters.iter().find(|named| named.name == context.cluster);
         let cluster = cluster.and_then(|named| named.cluster.clone());
@@ -191,7 +200,10 @@ impl Context {
         let server = cluster.server.as_deref().ok_or_else(|| invalid("has no server"))?;
         let server = parse_url(server).map_err(|error| invalid("has an invalid server").caused_by(error))?;
         let proxy = Proxy::select(&server, cluster.proxy_url.as_deref(), var);
-        let user = (config.auth_infos.iter()).find(|named| Some(&named.name) == context.user.as_ref());
+        let user = config
+            .auth_infos
+            .iter()
+            .find(|named| Some(&named.name) == context.user.as_ref());
         Ok(Self {
             name: name.to_owned(),
             cluster_name: context.cluster.clone(),
@@ -221,10 +233,14 @@ impl Context {
     /// Returns whether the server has a certificate for the DNS name `name` that the context trusts. Sends one request,
     /// without credentials.
     pub(super) async fn has_certificate_for(&self, name: &str) -> bool {
-        let Some(mut config) = self.client_config().ok().filter(|_| self.verifies_server()) else {
+        let Ok(mut config) = self.client_config() else {
             return false;
         };
-        (config.tls_server_name, config.auth_info) = (Some(name.to_owned()), AuthInfo::default());
+        if !self.verifies_server() {
+            return false;
+        }
+        config.tls_server_name = Some(name.to_owned());
+        config.auth_info = AuthInfo::default();
         let Ok(client) = Client::try_from(config) else {
             return false;
         };

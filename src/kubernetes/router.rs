@@ -184,8 +184,9 @@ impl Links for Router {
                 .iter()
                 .cloned()
                 .into_group_map_by(|link| self.index_of(&link.from));
-            let probes =
-                (by_backend.iter()).map(|(index, own)| self.backends[*index].links.probe_links(own, options.clone()));
+            let probes = by_backend
+                .iter()
+                .map(|(index, own)| self.backends[*index].links.probe_links(own, options.clone()));
             let evidence = try_join_all(probes.collect_vec()).await?.into_iter().flatten();
             order_evidence(links, evidence)
         })
@@ -202,13 +203,15 @@ impl Links for Router {
                 .iter()
                 .map(|(index, own)| self.backends[*index].links.probe_packets(own, burst));
             let evidence = try_join_all(probes.collect_vec()).await?.concat();
-            let find = |(from, to): &(NodeName, NodeName)| {
-                let found = evidence.iter().find(|probed| probed.from == *from && probed.to == *to);
-                found
-                    .cloned()
-                    .ok_or_else(|| InfraError::new(InfraCode::Internal, format!("{from} sent no probe to {to}")))
-            };
-            pairs.iter().map(find).collect()
+            let mut ordered = Vec::new();
+            for (from, to) in pairs {
+                let Some(found) = evidence.iter().find(|probed| probed.from == *from && probed.to == *to) else {
+                    let message = format!("{from} sent no probe to {to}");
+                    return Err(InfraError::new(InfraCode::Internal, message));
+                };
+                ordered.push(found.clone());
+            }
+            Ok(ordered)
         })
     }
 
@@ -232,11 +235,12 @@ pub(crate) fn order_evidence(
     evidence: impl Iterator<Item = LinkEvidence>,
 ) -> Result<Vec<LinkEvidence>, InfraError> {
     let mut by_link = evidence.into_group_map_by(|evidence| evidence.link.clone());
-    let take = |link: &LinkId| {
+    let mut ordered = Vec::new();
+    for link in links {
         let evidence = by_link.get_mut(link).and_then(Vec::pop);
-        evidence.ok_or_else(|| unknown_link(link))
-    };
-    links.iter().map(take).collect()
+        ordered.push(evidence.ok_or_else(|| unknown_link(link))?);
+    }
+    Ok(ordered)
 }
 
 impl Volumes for Router {

@@ -60,12 +60,14 @@ impl Waits {
 
     /// Records what the run is waiting for, whenever that changes. Never returns.
     pub(crate) async fn record(self, records: mpsc::UnboundedSender<Record>) {
-        let (mut recorded, mut recorded_at) = (None, Instant::now());
+        let mut recorded = None;
+        let mut recorded_at = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
             let reason = self.describe();
             if reason != recorded || (reason.is_some() && recorded_at.elapsed() >= REPEAT_INTERVAL) {
-                (recorded, recorded_at) = (reason.clone(), Instant::now());
+                recorded.clone_from(&reason);
+                recorded_at = Instant::now();
                 drop(records.send(Record::BackendWaiting { reason }));
             }
         }

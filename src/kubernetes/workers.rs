@@ -121,16 +121,19 @@ impl WorkerJob {
             }
             output.push('\n');
         }
-        let inspect = env.api.kubectl(Some(namespace), "get events");
-        let failed = |reason| InfraError::new(InfraCode::StartFailed, format!("the Job {name} has failed: {reason}"));
-        let read = unread.map_or(Ok(()), |pod| Err(format!("the last output of {pod} cannot be read")));
-        let has_start_timed_out = self.last_reads.is_empty() && self.started.elapsed() > START_TIMEOUT;
-        self.end = match has_start_timed_out {
-            true => Some(Err(
-                failed("no pod has started".to_owned()).with_help(format!("while it runs, see `{inspect}`"))
-            )),
-            false => find_end(job, &pods).map(|end| end.and(read).map_err(failed)),
-        };
+        if self.last_reads.is_empty() && self.started.elapsed() > START_TIMEOUT {
+            let inspect = env.api.kubectl(Some(namespace), "get events");
+            let help = format!("while it runs, see `{inspect}`");
+            self.end = Some(Err(job_error(&name, "no pod has started").with_help(help)));
+        } else if let Some(end) = find_end(job, &pods) {
+            self.end = Some(match (end, unread) {
+                (JobEnd::Complete, None) => Ok(()),
+                (JobEnd::Complete, Some(pod)) => {
+                    Err(job_error(&name, &format!("the last output of {pod} cannot be read")))
+                }
+                (JobEnd::Failed(reason), _) => Err(job_error(&name, &reason)),
+            });
+        }
         Ok(Some(output))
     }
 
@@ -191,14 +194,25 @@ async fn prepare_image(env: &Environment, spec: &WorkerSpec) -> Result<Image, In
     })
 }
 
+fn job_error(name: &str, reason: &str) -> InfraError {
+    InfraError::new(InfraCode::StartFailed, format!("the Job {name} has failed: {reason}"))
+}
+
+/// How a Job has ended.
+enum JobEnd {
+    Complete,
+    /// The Job has failed for this reason.
+    Failed(String),
+}
+
 /// Returns how the Job has ended; `None` while it runs. If the command has failed in all pods, it would fail again.
-fn find_end(job: Option<Job>, pods: &[Pod]) -> Option<Result<(), String>> {
+fn find_end(job: Option<Job>, pods: &[Pod]) -> Option<JobEnd> {
     let Some(job) = job else {
-        return Some(Err("it was deleted".to_owned()));
+        return Some(JobEnd::Failed("it was deleted".to_owned()));
     };
     let errors: Option<Vec<String>> = pods.iter().map(find_command_error).collect();
     if let Some(error) = errors.and_then(|mut errors| errors.pop()) {
-        return Some(Err(error));
+        return Some(JobEnd::Failed(error));
     }
     let mut conditions = job
         .status?
@@ -206,8 +220,8 @@ fn find_end(job: Option<Job>, pods: &[Pod]) -> Option<Result<(), String>> {
         .into_iter()
         .filter(|condition| condition.status == "True");
     conditions.find_map(|condition| match condition.type_.as_str() {
-        "Complete" => Some(Ok(())),
-        "Failed" => Some(Err(condition.message.unwrap_or_default())),
+        "Complete" => Some(JobEnd::Complete),
+        "Failed" => Some(JobEnd::Failed(condition.message.unwrap_or_default())),
         _ => None,
     })
 }
@@ -216,9 +230,10 @@ fn find_end(job: Option<Job>, pods: &[Pod]) -> Option<Result<(), String>> {
 fn find_command_error(pod: &Pod) -> Option<String> {
     let status = json!(pod.status);
     let is_disrupted = crate::api::is_terminating(pod) || status["reason"].is_string();
-    let exit = status
-        .pointer("/containerStatuses/0/state/terminated")
-        .filter(|_| !is_disrupted)?;
+    if is_disrupted {
+        return None;
+    }
+    let exit = status.pointer("/containerStatuses/0/state/terminated")?;
     let code = exit["exitCode"].as_i64().filter(|code| (1..=128).contains(code))?;
     let output = exit["message"].as_str().unwrap_or_default();
     let error = output.rfind("\nerror: ").map_or(output, |start| &output[start..]);

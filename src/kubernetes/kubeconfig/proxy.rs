@@ -38,23 +38,22 @@ impl Proxy {
         if let Some(url) = proxy_url {
             return Self::parse(url, "proxy-url").map(Some);
         }
-        let first = |names: [&'static str; 2]| names.into_iter().find_map(|name| Some((name, var(name)?)));
-        let selected = match server.scheme_str() {
-            Some("https") => first(["HTTPS_PROXY", "https_proxy"]),
-            _ => first(["HTTP_PROXY", "http_proxy"]),
+        let names = match server.scheme_str() {
+            Some("https") => ["HTTPS_PROXY", "https_proxy"],
+            _ => ["HTTP_PROXY", "http_proxy"],
         };
-        let (host, port) = host_and_port(server);
-        let (_, no_proxy) = first(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        let is_direct = host == "localhost"
-            || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
-            || (no_proxy.to_ascii_lowercase().split(',')).any(|entry| matches_entry(entry.trim(), &host, port));
-        let selected = selected.filter(|_| !is_direct);
-        selected.map(|(name, url)| Self::parse(&url, name)).transpose()
+        let Some((name, url)) = names.into_iter().find_map(|name| Some((name, var(name)?))) else {
+            return Ok(None);
+        };
+        let no_proxy = var("NO_PROXY").or_else(|| var("no_proxy")).unwrap_or_default();
+        if is_direct(server, &no_proxy) {
+            return Ok(None);
+        }
+        Self::parse(&url, name).map(Some)
     }
 
     fn parse(text: &str, source: &'static str) -> Result<Self, ProxyError> {
-        let invalid = |error| ProxyError::Url(source, error);
-        let url = parse_url(text).map_err(invalid)?;
+        let url = parse_url(text).map_err(|error| ProxyError::Url(source, error))?;
         let scheme = match url.scheme_str().unwrap_or_default() {
             scheme @ ("http" | "https") => scheme,
             // With both, the proxy resolves host names.
@@ -62,8 +61,10 @@ impl Proxy {
             other => return Err(ProxyError::Scheme(source, other.to_owned())),
         };
         let user = user_info(&url).map(|user| format!("{user}@")).unwrap_or_default();
-        let (host, (_, port)) = (url.host().unwrap_or_default(), host_and_port(&url));
-        let url = format!("{scheme}://{user}{host}:{port}").parse().map_err(invalid)?;
+        let host = url.host().unwrap_or_default();
+        let (_, port) = host_and_port(&url);
+        let url = format!("{scheme}://{user}{host}:{port}");
+        let url = url.parse().map_err(|error| ProxyError::Url(source, error))?;
         Ok(Self { url, source })
     }
 
@@ -74,23 +75,40 @@ impl Proxy {
 
     /// Returns the user name and password, if this is a SOCKS proxy that has them.
     pub(super) fn socks_credentials(&self) -> Option<(String, String)> {
-        let info = user_info(&self.url).filter(|_| self.url.scheme_str() == Some("socks5"))?;
+        if self.url.scheme_str() != Some("socks5") {
+            return None;
+        }
+        let info = user_info(&self.url)?;
         let (user, password) = info.split_once(':').unwrap_or((info, ""));
-        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        Some((decode(user), decode(password)))
+        Some((percent_decode(user), percent_decode(password)))
     }
 }
 
 impl fmt::Display for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (scheme, host) = (self.url.scheme_str(), self.url.host());
-        let (scheme, host) = (scheme.unwrap_or_default(), host.unwrap_or_default());
+        let scheme = self.url.scheme_str().unwrap_or_default();
+        let host = self.url.host().unwrap_or_default();
         write!(f, "{scheme}://{host}:{} ({})", host_and_port(&self.url).1, self.source)
     }
 }
 
 fn user_info(url: &Uri) -> Option<&str> {
     Some(url.authority()?.as_str().rsplit_once('@')?.0)
+}
+
+fn percent_decode(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
+}
+
+/// Returns whether `server` is reached without the proxy of the environment: it is on loopback, or in `no_proxy`.
+fn is_direct(server: &Uri, no_proxy: &str) -> bool {
+    let (host, port) = host_and_port(server);
+    let no_proxy = no_proxy.to_ascii_lowercase();
+    host == "localhost"
+        || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
+        || no_proxy
+            .split(',')
+            .any(|entry| matches_entry(entry.trim(), &host, port))
 }
 
 /// Returns whether one lower-case entry of `NO_PROXY` matches a server. An invalid entry matches nothing.

@@ -26,7 +26,8 @@ async fn send(client: Client, request: Request<Body>) -> kube::Result<Response<B
         return client.send(request).await;
     }
     let (head, _) = request.into_parts();
-    let (mut copies, mut delay) = (FuturesUnordered::new(), FIRST_DELAY);
+    let mut copies = FuturesUnordered::new();
+    let mut delay = FIRST_DELAY;
     loop {
         copies.push(client.send(Request::from_parts(head.clone(), Body::empty())));
         if let Ok(Some(response)) = tokio::time::timeout(delay, copies.next()).await {
