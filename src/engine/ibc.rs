@@ -8,7 +8,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::ibc::{ChannelEscrow, Transfer};
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{Record, RpcFailure};
-use trialnet_model::{Condition, Expect, Invariant, Ms, NodeName};
+use trialnet_model::{Condition, Expect, Invariant, Ms, NodeName, Plan};
 use trialnet_rpc::{Rpc, RpcError};
 
 use crate::environment::Environment;
@@ -25,18 +25,19 @@ struct Ends<'a> {
 
 impl<'a> Ends<'a> {
     fn new(source: &'a Network, environment: &Environment, destination: &str) -> Result<Self, RpcError> {
-        let gone = || RpcError::Failed {
-            cause: RpcFailure::NotSent,
-            detail: format!("the network {destination} is not running"),
+        let Some(ibc) = source.chain.capabilities().ibc else {
+            return Err(RpcError::unsupported("IBC"));
+        };
+        let Some(destination) = environment.find_network(destination) else {
+            return Err(RpcError::Failed {
+                cause: RpcFailure::NotSent,
+                detail: format!("the network {destination} is not running"),
+            });
         };
         Ok(Self {
-            ibc: source
-                .chain
-                .capabilities()
-                .ibc
-                .ok_or_else(|| RpcError::unsupported("IBC"))?,
+            ibc,
             source,
-            destination: environment.find_network(destination).ok_or_else(gone)?,
+            destination,
         })
     }
 
@@ -124,16 +125,9 @@ async fn read_packet(network: &Network, environment: &Environment, id: &str) -> 
         return Ok((Reading::Missing(reason.to_owned()), reason.to_owned()));
     };
     let ends = Ends::new(network, environment, &transfer.network)?;
-    let (packet, state) = ends
-        .ibc
-        .packet_state(
-            Route {
-                source_rpc,
-                ..ends.route().await?
-            },
-            &hash,
-        )
-        .await?;
+    let mut route = ends.route().await?;
+    route.source_rpc = source_rpc;
+    let (packet, state) = ends.ibc.packet_state(route, &hash).await?;
     Ok((
         Reading::Value(state.as_str().into()),
         format!("{packet} is in the state `{}`", state.as_str()),
@@ -148,21 +142,11 @@ pub(crate) async fn audit_escrows(network: &Network, environment: &Environment) 
         return;
     }
     let deadline = Instant::now() + plan.timeouts.settle.duration();
-    let is_settled = |escrow: &ChannelEscrow| escrow.pending.is_empty() && escrow.find_mismatch(&plan).is_none();
     for counterparty in plan.counterparties() {
         let channels = loop {
-            let reading = async {
-                let ends = Ends::new(network, environment, counterparty)?;
-                ends.ibc
-                    .escrows(Route {
-                        source: &plan,
-                        ..ends.route().await?
-                    })
-                    .await
-            };
-            let channels = reading.await.map_err(|error| error.to_string());
-            if Instant::now() > deadline || channels.as_ref().is_ok_and(|channels| channels.iter().all(is_settled)) {
-                break channels;
+            let channels = read_escrows(network, environment, &plan, counterparty).await;
+            if Instant::now() > deadline || channels.as_ref().is_ok_and(|channels| are_settled(channels, &plan)) {
+                break channels.map_err(|error| error.to_string());
             }
             sleep(POLL_INTERVAL.duration()).await;
         };
@@ -171,4 +155,23 @@ pub(crate) async fn audit_escrows(network: &Network, environment: &Environment) 
             channels,
         });
     }
+}
+
+async fn read_escrows(
+    network: &Network,
+    environment: &Environment,
+    plan: &Plan,
+    counterparty: &str,
+) -> Result<Vec<ChannelEscrow>, RpcError> {
+    let ends = Ends::new(network, environment, counterparty)?;
+    let mut route = ends.route().await?;
+    route.source = plan;
+    ends.ibc.escrows(route).await
+}
+
+/// Returns whether no packet is pending on these `channels`, and their totals agree.
+fn are_settled(channels: &[ChannelEscrow], plan: &Plan) -> bool {
+    channels
+        .iter()
+        .all(|escrow| escrow.pending.is_empty() && escrow.find_mismatch(plan).is_none())
 }

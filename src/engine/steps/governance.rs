@@ -76,10 +76,11 @@ pub(super) async fn pass_proposal(
     let passed = propose_and_vote(network, step, &proposal, nodes, within).await;
     let Proposal { plan, height, .. } = proposal;
     let expected = format!("the chain passes the upgrade plan {plan} for height {height} within {within}");
-    passed.map(|()| height).map_err(|error| match error.is_infra(height) {
-        true => StepFailure::infra(InfraCode::InvalidTx, expected, error),
-        false => StepFailure::unmet(FindingCode::UpgradePlan, expected, &error).with_timeout(error.timeout()),
-    })
+    match passed {
+        Ok(()) => Ok(height),
+        Err(error) if error.is_infra(height) => Err(StepFailure::infra(InfraCode::InvalidTx, expected, error)),
+        Err(error) => Err(StepFailure::unmet(FindingCode::UpgradePlan, expected, &error).with_timeout(error.timeout())),
+    }
 }
 
 async fn propose_and_vote(
@@ -90,21 +91,23 @@ async fn propose_and_vote(
     within: Ms,
 ) -> Result<(), ProposalError> {
     let ballot = Ballot::new(network, step, nodes)?;
-    let record = |state| {
-        network.engine.record(Record::Proposal {
-            id: step.to_owned(),
-            plan: proposal.plan.clone(),
-            height: proposal.height,
-            state,
-        });
-    };
-    let propose = |rpc| async move { ballot.governance.propose(&network.plan, step, proposal, &rpc).await };
-    let id = ballot.submit(propose).await?;
-    record(ProposalState::Open);
+    let id = ballot
+        .submit(|rpc| async move { ballot.governance.propose(&network.plan, step, proposal, &rpc).await })
+        .await?;
+    record_proposal(network, step, proposal, ProposalState::Open);
     ballot.vote(id).await?;
     ballot.wait_for_decision(id, within).await?;
-    record(ProposalState::Passed);
+    record_proposal(network, step, proposal, ProposalState::Passed);
     Ok(())
+}
+
+fn record_proposal(network: &Network, step: &str, proposal: &Proposal, state: ProposalState) {
+    network.engine.record(Record::Proposal {
+        id: step.to_owned(),
+        plan: proposal.plan.clone(),
+        height: proposal.height,
+        state,
+    });
 }
 
 /// The stages of the proposal of the step with the ID `step`. Requests go to `nodes` first.
@@ -118,12 +121,11 @@ pub(super) struct Ballot<'a> {
 
 impl<'a> Ballot<'a> {
     pub(super) fn new(network: &'a Network, step: &'a str, nodes: &'a [&'a NodeName]) -> Result<Self, ProposalError> {
+        let Some(governance) = network.chain.capabilities().governance else {
+            return Err(ProposalError::Unsupported);
+        };
         Ok(Self {
-            governance: network
-                .chain
-                .capabilities()
-                .governance
-                .ok_or(ProposalError::Unsupported)?,
+            governance,
             network,
             step,
             nodes,
@@ -135,17 +137,19 @@ impl<'a> Ballot<'a> {
     where
         Sent: Future<Output = Result<String, RpcError>>,
     {
-        let hash = &request_any(self.network, self.nodes, send).await?;
-        wait_for_success(self.network, hash, self.nodes).await?;
-        let read_id = |rpc| async move { self.governance.proposal_id(hash, &rpc).await };
-        request_any(self.network, self.nodes, read_id).await
+        let hash = &self.request_any(send).await?;
+        self.wait_for_success(hash).await?;
+        self.request_any(|rpc| async move { self.governance.proposal_id(hash, &rpc).await })
+            .await
     }
 
     /// Casts the step's votes, and waits until each is committed.
     pub(super) async fn vote(self, id: u64) -> Result<(), ProposalError> {
-        let vote = |rpc| async move { self.governance.vote(&self.network.plan, self.step, id, &rpc).await };
-        for hash in request_any(self.network, self.nodes, vote).await? {
-            wait_for_success(self.network, &hash, self.nodes).await?;
+        let hashes = self
+            .request_any(|rpc| async move { self.governance.vote(&self.network.plan, self.step, id, &rpc).await })
+            .await?;
+        for hash in hashes {
+            self.wait_for_success(&hash).await?;
         }
         Ok(())
     }
@@ -153,68 +157,75 @@ impl<'a> Ballot<'a> {
     /// Waits until the proposal has passed, for `within` or until `timeouts.start` after its voting period, which an
     /// earlier proposal may have extended.
     pub(super) async fn wait_for_decision(self, id: u64, within: Ms) -> Result<(), ProposalError> {
-        let read_status = |rpc| async move { self.governance.proposal_status(id, &rpc).await };
-        let decided = || async {
-            match request_any(self.network, self.nodes, read_status).await? {
-                ProposalStatus::Open => Err(ProposalError::Open),
-                ProposalStatus::Passed => Ok(Ok(())),
-                ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason))),
-            }
-        };
-        if let Ok(decision) = poll_until(within, decided).await {
+        if let Ok(decision) = poll_until(within, || self.read_decision(id)).await {
             return decision;
         }
-        let read_end = |rpc| async move { self.governance.voting_end(id, &rpc).await };
-        let end = request_any(self.network, self.nodes, read_end).await.ok();
-        let deadline = end.and_then(|end| end.checked_add(self.network.plan.timeouts.start.duration()));
-        let rest = deadline.and_then(|deadline| deadline.duration_since(SystemTime::now()).ok());
-        let rest = Ms::from(rest.unwrap_or_default());
-        let decision = poll_until(rest, decided).await;
-        decision.map_err(|TimedOut { last, .. }| {
-            Box::new(TimedOut {
-                last,
-                timeout: within + rest,
-            })
-        })?
-    }
-}
-
-/// Waits until a block includes the transaction with this `hash`, and checks its result.
-async fn wait_for_success(network: &Network, hash: &str, nodes: &[&NodeName]) -> Result<(), ProposalError> {
-    let look_up = || async {
-        let found = request_any(network, nodes, |rpc| async move { rpc.tx(hash).await }).await?;
-        found.ok_or_else(|| ProposalError::Pending(hash.to_owned()))
-    };
-    let committed = poll_until(network.plan.timeouts.start, look_up)
-        .await
-        .map_err(Box::new)?;
-    (committed.code == 0)
-        .then_some(())
-        .ok_or(ProposalError::TxFailed(committed))
-}
-
-/// Sends a request to one node after another, and returns the first successful response, or else the first
-/// answer or the last error. The nodes in `first` are tried first, because any other node may be partitioned and never
-/// propagate a transaction.
-async fn request_any<T, Response>(
-    network: &Network,
-    first: &[&NodeName],
-    request: impl Fn(Rpc) -> Response,
-) -> Result<T, ProposalError>
-where
-    Response: Future<Output = Result<T, RpcError>>,
-{
-    let mut last_error = ProposalError::NoNode;
-    let mut all: Vec<_> = network.rpc.iter().collect();
-    all.sort_by_key(|(node, _)| !first.contains(node));
-    for (node, rpc) in all {
-        match request(rpc.clone()).await {
-            Ok(response) => return Ok(response),
-            Err(_) if last_error.is_answer() => {}
-            Err(error) => last_error = ProposalError::Rpc(node.clone(), error),
+        let rest = self.read_time_left(id).await.unwrap_or_default();
+        match poll_until(rest, || self.read_decision(id)).await {
+            Ok(decision) => decision,
+            Err(TimedOut { last, .. }) => {
+                let timeout = within + rest;
+                Err(Box::new(TimedOut { last, timeout }).into())
+            }
         }
     }
-    Err(last_error)
+
+    /// Returns how the proposal has ended. The outer error is the reason to ask again.
+    async fn read_decision(self, id: u64) -> Result<Result<(), ProposalError>, ProposalError> {
+        let status = self
+            .request_any(|rpc| async move { self.governance.proposal_status(id, &rpc).await })
+            .await?;
+        match status {
+            ProposalStatus::Open => Err(ProposalError::Open),
+            ProposalStatus::Passed => Ok(Ok(())),
+            ProposalStatus::Failed(reason) => Ok(Err(ProposalError::Rejected(reason))),
+        }
+    }
+
+    /// Returns the time until `timeouts.start` after the proposal's voting period; `None` if it is unknown or over.
+    async fn read_time_left(self, id: u64) -> Option<Ms> {
+        let end = self
+            .request_any(|rpc| async move { self.governance.voting_end(id, &rpc).await })
+            .await;
+        let deadline = end.ok()?.checked_add(self.network.plan.timeouts.start.duration())?;
+        deadline.duration_since(SystemTime::now()).ok().map(Ms::from)
+    }
+
+    /// Waits until a block includes the transaction with this `hash`, and checks its result.
+    async fn wait_for_success(self, hash: &str) -> Result<(), ProposalError> {
+        let committed = poll_until(self.network.plan.timeouts.start, || self.find_tx(hash))
+            .await
+            .map_err(Box::new)?;
+        if committed.code != 0 {
+            return Err(ProposalError::TxFailed(committed));
+        }
+        Ok(())
+    }
+
+    async fn find_tx(self, hash: &str) -> Result<Committed, ProposalError> {
+        let found = self.request_any(|rpc| async move { rpc.tx(hash).await }).await?;
+        found.ok_or_else(|| ProposalError::Pending(hash.to_owned()))
+    }
+
+    /// Sends a request to one node after another, and returns the first successful response, or else the first answer
+    /// or the last error. The ballot's own nodes are tried first, because any other node may be partitioned and never
+    /// propagate a transaction.
+    async fn request_any<T, Response>(self, request: impl Fn(Rpc) -> Response) -> Result<T, ProposalError>
+    where
+        Response: Future<Output = Result<T, RpcError>>,
+    {
+        let mut last_error = ProposalError::NoNode;
+        let mut all: Vec<_> = self.network.rpc.iter().collect();
+        all.sort_by_key(|(node, _)| !self.nodes.contains(node));
+        for (node, rpc) in all {
+            match request(rpc.clone()).await {
+                Ok(response) => return Ok(response),
+                Err(_) if last_error.is_answer() => {}
+                Err(error) => last_error = ProposalError::Rpc(node.clone(), error),
+            }
+        }
+        Err(last_error)
+    }
 }
 
 /// Injects a halt fault: passes a governance proposal for an upgrade that no node's binary supports, and waits

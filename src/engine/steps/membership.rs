@@ -26,7 +26,7 @@ use crate::tx_results::{
     SendError, correct_sequence, is_malformed, send_when_synced, wait_for_failure, with_advice, with_current_fees,
 };
 
-/// The interval for asking Clique validators again to vote for a validator set change. A validator that was down missed
+/// The interval for asking validators again to vote for a validator set change. A validator that was down missed
 /// the request, and one that restarted has forgotten it.
 const VOTE_INTERVAL: Ms = Ms::secs(2);
 
@@ -121,8 +121,10 @@ impl ValidatorSet {
                 let (through, hash) = self.request_change(network, membership, change).await?;
                 // The request may have waited for a node to catch up, and the chain could not apply it before then.
                 deadline += begun.elapsed();
-                let sent = through.first().map(|node| &network.rpc[node]).zip(hash);
-                failure = sent.map(|(rpc, hash)| async move { wait_for_failure(rpc, &hash).await });
+                if let (Some(node), Some(hash)) = (through.first(), hash) {
+                    let rpc = &network.rpc[node];
+                    failure = Some(async move { wait_for_failure(rpc, &hash).await });
+                }
                 record_change(network, membership, change, MembershipState::Requested { through });
             }
             let height = tokio::select! {
@@ -161,10 +163,9 @@ impl ValidatorSet {
         change: &PowerChange,
         deadline: Instant,
     ) -> Option<u64> {
-        let left = || Ms::from(deadline.saturating_duration_since(Instant::now()));
         let PowerChange { validator, power } = change;
         while let Some(MembershipMethod::Votes(votes)) = network.chain.capabilities().membership
-            && left() > VOTE_INTERVAL
+            && time_until(deadline) > VOTE_INTERVAL
         {
             if let Some(height) = wait_for_power(network, validator, *power, VOTE_INTERVAL).await {
                 return Some(height);
@@ -173,7 +174,7 @@ impl ValidatorSet {
                 tracing::debug!("cannot vote on {} now: {refusal}", change.validator);
             }
         }
-        wait_for_power(network, validator, *power, left()).await
+        wait_for_power(network, validator, *power, time_until(deadline)).await
     }
 
     /// Waits until the voting power that an earlier `tx` step requested for a node has taken effect. Two changes to one
@@ -209,7 +210,8 @@ impl ValidatorSet {
         let result = match network.chain.capabilities().membership {
             Some(MembershipMethod::Transaction(_)) => self.send_change(network, membership, change).await,
             Some(MembershipMethod::Votes(votes)) => {
-                (self.vote(network, votes, membership, change).await).map(|through| (through, None))
+                let through = self.vote(network, votes, membership, change).await;
+                through.map(|through| (through, None))
             }
             None if network.plan.network.has_set_validator() => self.send_change(network, membership, change).await,
             None => Err(Refusal::Unsupported),
@@ -291,13 +293,13 @@ impl ValidatorSet {
         let version = self.revisions.version_of(&network.plan, node);
         let bytes = power_tx(network.chain, &plan, &self.keys(), &membership.id, change, &version);
         let bytes = bytes.map_err(|error| SendError::Build(error.into()))?;
-        match rpc.send_tx(&bytes).await {
-            Err(error) if let Some(corrected) = correct_sequence(network, &bytes, &error) => {
-                rpc.send_tx(&corrected).await
-            }
-            sent => sent,
+        let mut sent = rpc.send_tx(&bytes).await;
+        if let Err(error) = &sent
+            && let Some(corrected) = correct_sequence(network, &bytes, error)
+        {
+            sent = rpc.send_tx(&corrected).await;
         }
-        .map_err(SendError::Rpc)
+        sent.map_err(SendError::Rpc)
     }
 
     /// Checks that a node is in the validator set before its removal is sent. Removing a non-validator would halt every
@@ -317,7 +319,7 @@ impl ValidatorSet {
         })
     }
 
-    /// Asks nodes to vote for a validator change (Clique), and returns the nodes that accepted the request.
+    /// Asks nodes to vote for a validator change, and returns the nodes that accepted the request.
     async fn vote(
         &self,
         network: &Network,
@@ -337,7 +339,7 @@ impl ValidatorSet {
         if through.is_empty() { Err(refusal) } else { Ok(through) }
     }
 
-    /// Tells the Clique validators to stop voting for a change. Errors are only logged, because a node that is down
+    /// Tells the validators to stop voting for a change. Errors are only logged, because a node that is down
     /// forgets its vote when it restarts.
     async fn discard_votes(&self, network: &Network, membership: &Membership, change: &PowerChange) {
         let Some(MembershipMethod::Votes(votes)) = network.chain.capabilities().membership else {
@@ -361,17 +363,24 @@ impl ValidatorSet {
     /// Swaps the two nodes' consensus keys, and their pending power requests, in the engine's state.
     pub(super) fn swap_known_keys(&self, network: &Network, KeyMove { from, to, .. }: &KeyMove) {
         let mut keys = lock(&self.keys);
-        let of = |node| validator_key(network.chain, &network.plan, &keys, node);
-        if let (Some(old), Some(new)) = (of(from), of(to)) {
+        if let Some(old) = validator_key(network.chain, &network.plan, &keys, from)
+            && let Some(new) = validator_key(network.chain, &network.plan, &keys, to)
+        {
             keys.insert(to.clone(), old);
             keys.insert(from.clone(), new);
         }
         let mut pending = lock(&self.pending_powers);
         let powers = [(to, pending.remove(from)), (from, pending.remove(to))];
         for (node, power) in powers {
-            pending.extend(power.map(|power| (node.clone(), power)));
+            if let Some(power) = power {
+                pending.insert(node.clone(), power);
+            }
         }
     }
+}
+
+fn time_until(deadline: Instant) -> Ms {
+    deadline.saturating_duration_since(Instant::now()).into()
 }
 
 /// Waits until the chain's time has passed the end of a validator's jail time.

@@ -1,7 +1,7 @@
 //! Runs `propose` steps.
 
 use serde_json::json;
-use trialnet_chain::{ProposalContent, ProposalStatus};
+use trialnet_chain::{Governance, ProposalContent, ProposalStatus};
 use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
@@ -28,18 +28,24 @@ pub(super) async fn propose(
     step: usize,
     proposal: &Propose,
 ) -> Result<(), StepFailure> {
-    let expected = || describe_expected(proposal);
+    let expected = describe_expected(proposal);
     let mut printed = None;
     if let Some(template) = &proposal.message {
         let encoded = encoder
             .encode(network, &proposal.id, &proposal.node, None, template)
             .await;
-        printed = Some(encoded.map_err(|error| StepFailure::infra(error.code(), expected(), error))?);
+        match encoded {
+            Ok(text) => printed = Some(text),
+            Err(error) => return Err(StepFailure::infra(error.code(), expected, error)),
+        }
     }
-    let params = (proposal.params.as_ref()).map(|params| environment.variables(network).render_json(params));
-    let params = params
-        .transpose()
-        .map_err(|error| StepFailure::infra(InfraCode::Render, expected(), error))?;
+    let mut params = None;
+    if let Some(template) = &proposal.params {
+        match environment.variables(network).render_json(template) {
+            Ok(rendered) => params = Some(rendered),
+            Err(error) => return Err(StepFailure::infra(InfraCode::Render, expected, error)),
+        }
+    }
     let content = ProposalContent {
         printed: printed.as_deref(),
         params: params.as_ref(),
@@ -66,17 +72,14 @@ pub(super) async fn propose(
         None if reason.is_empty() => return Ok(()),
         Some(text) if meets_fails(network, &reason, text) => return Ok(()),
         _ if id.is_none() && is_malformed(network, &reason) => {
-            return Err(StepFailure::infra(
-                InfraCode::InvalidTx,
-                expected(),
-                with_advice(network, &reason),
-            ));
+            let observed = with_advice(network, &reason);
+            return Err(StepFailure::infra(InfraCode::InvalidTx, expected, observed));
         }
         _ if reason.is_empty() => "the proposal passed".to_owned(),
         _ if id.is_none() => format!("the chain refused the submission: {reason}"),
         _ => reason,
     };
-    Err(StepFailure::unmet(FindingCode::ExpectProposal, expected(), observed))
+    Err(StepFailure::unmet(FindingCode::ExpectProposal, expected, observed))
 }
 
 /// Takes a proposal through all of its stages. Sets `id` once the chain has accepted it.
@@ -89,27 +92,30 @@ async fn decide(
     let nodes = [&proposal.node];
     let ballot = Ballot::new(network, &proposal.id, &nodes)?;
     let governance = ballot.governance;
-    let send = |rpc| async move {
-        governance
-            .propose_content(&network.plan, &proposal.id, content, &rpc)
-            .await
-    };
-    let id = *id.insert(ballot.submit(send).await?);
+    let plan = &network.plan;
+    let submitted = ballot
+        .submit(|rpc| async move { governance.propose_content(plan, &proposal.id, content, &rpc).await })
+        .await?;
+    let id = *id.insert(submitted);
     ballot.vote(id).await?;
     ballot
-        .wait_for_decision(id, proposal.voting + network.plan.timeouts.start)
+        .wait_for_decision(id, proposal.voting + plan.timeouts.start)
         .await?;
 
     // The next step may read the effect from every node at once.
-    let wait_for_node = |rpc: Rpc| async move {
-        let has_decided = || async {
-            let status = governance.proposal_status(id, &rpc).await;
-            (status != Ok(ProposalStatus::Open)).ok_or(())
-        };
-        let _behind = tokio::time::timeout(SPREAD_TIMEOUT.duration(), poll_until(SPREAD_TIMEOUT, has_decided)).await;
-    };
-    join_all(network.rpc.values().cloned().map(wait_for_node)).await;
+    join_all(network.rpc.values().map(|rpc| wait_for_node(governance, id, rpc))).await;
     Ok(())
+}
+
+/// Waits until a node no longer reports the proposal `id` as open, for at most [`SPREAD_TIMEOUT`].
+async fn wait_for_node(governance: &dyn Governance, id: u64, rpc: &Rpc) {
+    let decided = poll_until(SPREAD_TIMEOUT, || async {
+        match governance.proposal_status(id, rpc).await {
+            Ok(ProposalStatus::Open) => Err(()),
+            _ => Ok(()),
+        }
+    });
+    let _behind = tokio::time::timeout(SPREAD_TIMEOUT.duration(), decided).await;
 }
 
 /// Returns the failure of a step whose proposal has not been decided.

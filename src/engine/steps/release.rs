@@ -1,7 +1,6 @@
 //! Writes the release note of an upgrade: its binaries, its downtime, and the settings that it has changed.
 
 use tokio::time::Instant;
-use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::error::InfraCode;
 use trialnet_model::plan::upgrade::Upgrade;
@@ -31,8 +30,9 @@ pub(super) async fn upgrade_with_release_note(
     upgrading: impl Future<Output = Result<(), StepFailure>>,
 ) -> Result<(), StepFailure> {
     let is_release = upgrade.halt.is_some() || upgrade.proposal.is_some() || upgrade.changes.is_some();
-    let Some(node) = upgrade.nodes().next().filter(|_| is_release) else {
-        return upgrading.await;
+    let node = match upgrade.nodes().next() {
+        Some(node) if is_release => node,
+        _ => return upgrading.await,
     };
     let from = network.plan.version_before(node, &upgrade.id).unwrap_or_default();
     let mut downtime = Ms(0);
@@ -64,8 +64,10 @@ pub(super) async fn upgrade_with_release_note(
         changes: settings.map(|(old, new)| Ok(SettingChange::list(&old?, &new?))),
     };
     let checked = check_changes(upgrade, &note);
-    let (id, note) = (upgrade.id.clone(), Box::new(note));
-    network.engine.record(Record::Release { id, note });
+    network.engine.record(Record::Release {
+        id: upgrade.id.clone(),
+        note: Box::new(note),
+    });
     checked
 }
 
@@ -91,17 +93,21 @@ async fn measure_downtime(network: &Network, longest: &mut Ms) -> ! {
     let mut height = network.quorum_height().await;
     loop {
         let since = Instant::now();
-        let has_grown = move |judge: &Judge| Some(judge.view().quorum_height()).filter(|now| *now > height);
-        height = network.engine.wait_for(has_grown).await;
+        height = network
+            .engine
+            .wait_for(move |judge| Some(judge.view().quorum_height()).filter(|now| *now > height))
+            .await;
         *longest = Ms::from(since.elapsed()).max(*longest);
     }
 }
 
 /// Removes the programs that run both before and after, such as Cosmovisor, unless no other has changed.
 fn remove_launchers(old: &mut ReleasedBinary, new: &mut ReleasedBinary) {
-    let (only_old, only_new) = (&old.checksums - &new.checksums, &new.checksums - &old.checksums);
+    let only_old = &old.checksums - &new.checksums;
+    let only_new = &new.checksums - &old.checksums;
     if !only_old.is_empty() && !only_new.is_empty() {
-        (old.checksums, new.checksums) = (only_old, only_new);
+        old.checksums = only_old;
+        new.checksums = only_new;
     }
 }
 
@@ -110,32 +116,30 @@ fn check_changes(upgrade: &Upgrade, note: &ReleaseNote) -> Result<(), StepFailur
     let (Some(allowed), Some(changes)) = (&upgrade.changes, &note.changes) else {
         return Ok(());
     };
-    let expected = match allowed.is_empty() {
-        true => "the upgrade changes no module version and no parameter".to_owned(),
-        false => format!("the upgrade changes only {}", allowed.join(", ")),
+    let expected = if allowed.is_empty() {
+        "the upgrade changes no module version and no parameter".to_owned()
+    } else {
+        format!("the upgrade changes only {}", allowed.join(", "))
     };
-    let mut others = Vec::new();
-    match changes {
-        Ok(changes) => others.extend(
-            changes
-                .iter()
-                .filter(|change| !allowed.iter().any(|name| change.is_covered_by(name))),
-        ),
+    let changes = match changes {
+        Ok(changes) => changes,
         Err(reason) => {
             let observed = format!("cannot read the settings of {reason}");
             return Err(StepFailure::infra(InfraCode::Rpc, expected, observed));
+        }
+    };
+    let mut others = Vec::new();
+    for change in changes {
+        if !allowed.iter().any(|name| change.is_covered_by(name)) {
+            others.push(format!("{:.200}", change.to_string()));
         }
     }
     if others.is_empty() {
         return Ok(());
     }
-    let listed: Vec<String> = others
-        .iter()
-        .map(|change| format!("{:.200}", change.to_string()))
-        .collect();
     Err(StepFailure::unmet(
         FindingCode::UpgradeChanges,
         expected,
-        listed.join("; "),
+        others.join("; "),
     ))
 }
