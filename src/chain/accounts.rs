@@ -11,36 +11,16 @@ use trialnet_template::{Variables, secret};
 
 use crate::adapter::Chain;
 use crate::error::ChainError;
-use crate::keys::secp256k1::{Key, parse_ethereum_address};
+use crate::keys::secp256k1::Key;
 use crate::keys::{Purpose, mnemonic};
 use crate::tx::funded_name;
 
-/// The configuration key for the coin type with which a mnemonic gives a key. The default is Ethereum's.
+/// The configuration key for the coin type with which a mnemonic gives a key.
 pub const COIN_TYPE: &str = "coin_type";
 
 /// The prefixes of the names from which declared accounts and operators derive. No step ID has a space.
 const DECLARED: &str = "account ";
 const OPERATOR: &str = "operator of ";
-
-/// The name of the template variable that funds the senders of transactions and the scenario's accounts. It has the
-/// format of `alloc` in an execution client's genesis.
-pub const GENESIS_ALLOC: &str = "genesis_alloc";
-
-/// Parses the balance of an account in [`GENESIS_ALLOC`], such as `100ether`.
-///
-/// # Errors
-/// A description of the valid amounts, if `amount` is not one.
-pub fn parse_wei(amount: &str) -> Result<u128, &'static str> {
-    const HELP: &str = "write a whole number and `ether`, `gwei` or `wei`, such as \"100ether\"";
-    // `gwei` also ends in `wei`, so it is tried first.
-    for (unit, exponent) in [("ether", 18), ("gwei", 9), ("wei", 0)] {
-        if let Some(number) = amount.strip_suffix(unit) {
-            let number: u128 = number.trim_end().parse().map_err(|_| HELP)?;
-            return number.checked_mul(10_u128.pow(exponent)).ok_or(HELP);
-        }
-    }
-    Err(HELP)
-}
 
 /// Returns the name from which the key of the scenario's account `name` is derived.
 pub fn key_name(name: &str) -> String {
@@ -81,21 +61,13 @@ fn mnemonic_of(plan: &Plan, name: &str) -> Option<String> {
 /// of an account that is only an address does not belong to that address.
 pub fn derive_key(plan: &Plan, name: &str) -> Key {
     let configured = plan.network.config.get(COIN_TYPE).and_then(Value::as_u64);
-    let coin_type = configured.map_or(mnemonic::ETHEREUM, |number| number as u32);
+    let coin_type = configured.map_or(mnemonic::DEFAULT_COIN_TYPE, |number| number as u32);
     let Some(words) = mnemonic_of(plan, name) else {
         return Key::derive(plan.key_seed(), Purpose::Account, &funded_name(plan, name));
     };
     // Only a scenario that validation is about to reject has invalid words.
     let words = mnemonic::reveal(&words).unwrap_or_default();
     mnemonic::derive_key(&words, coin_type).unwrap_or_else(|| Key::derive(plan.key_seed(), Purpose::Account, name))
-}
-
-/// Returns the Ethereum address of the account derived from `name`.
-pub fn ethereum_address(plan: &Plan, name: &str) -> [u8; 20] {
-    match source_of(plan, name) {
-        Some(AccountSource::Address(text)) => parse_ethereum_address(text).unwrap_or_default(),
-        _ => derive_key(plan, name).account(),
-    }
 }
 
 /// Returns the template variable `accounts`: a list of tables with the strings `name`, `balance`, `address`,

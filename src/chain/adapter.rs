@@ -13,7 +13,7 @@ use trialnet_model::definition::spec::{Addresses, JobOutput};
 use trialnet_model::{Ms, Network, Node, Plan, Role, Version};
 use trialnet_rpc::{ClientFactory, Connection, NodeClient, Rpc, RpcFuture};
 
-use crate::adapter::capabilities::{ChainCapabilities, Configuration};
+use crate::adapter::capabilities::{Accounts, ChainCapabilities, Configuration};
 use crate::adapter::info::ChainInfo;
 use crate::config::ConfigProblem;
 use crate::error::ChainError;
@@ -111,6 +111,12 @@ pub trait Chain: Send + Sync {
     /// Returns the kind of checked load that `network` supports; `None` if its state cannot be read back.
     fn workload(&self, _network: &Network) -> Option<Workload> {
         None
+    }
+
+    /// Returns the accounts that the genesis of `network` funds. The default is [`ChainCapabilities::accounts`];
+    /// override it if they depend on the network's definition.
+    fn accounts(&self, _network: &Network) -> Option<&'static dyn Accounts> {
+        self.capabilities().accounts
     }
 
     /// Returns the chain's optional capabilities. The default has none.

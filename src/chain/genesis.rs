@@ -1,4 +1,4 @@
-//! Applies a scenario's genesis file and fields to a JSON genesis, especially to CometBFT's `genesis.json`.
+//! Applies a scenario's genesis file and fields to a JSON genesis.
 
 pub mod file_check;
 pub(crate) mod outline;
@@ -13,29 +13,11 @@ use serde_json::{Value, json};
 use trialnet_model::Network;
 use trialnet_model::files::text::{self, MAX_TEMPLATE};
 
+pub use self::outline::Filter;
 use self::path::PathError;
 
 /// The prefix of the configuration keys that set fields of `genesis.json`.
 pub const PREFIX: &str = "genesis.";
-
-const INITIAL_HEIGHT: &str = "genesis.initial_height";
-
-/// The largest initial height. Later heights then stay below 2^53, the limit of exact integers in the HTML report.
-const MAX_INITIAL_HEIGHT: u64 = 1 << 52;
-
-/// Returns the height of the first block, or `None` if `genesis.initial_height` has an invalid value.
-pub fn initial_height(config: &BTreeMap<String, Value>) -> Option<u64> {
-    let height = match config.get(INITIAL_HEIGHT) {
-        None => 1,
-        Some(Value::String(text)) => text.parse().ok()?,
-        Some(value) => value.as_u64()?,
-    };
-    if height > MAX_INITIAL_HEIGHT {
-        return None;
-    }
-    // CometBFT reads 0 as 1.
-    Some(height.max(1))
-}
 
 /// Parses a JSON genesis.
 ///
@@ -68,14 +50,11 @@ pub fn scenario_file(network: &Network) -> Value {
         .unwrap_or_default()
 }
 
-/// Stores the `outline` of the CometBFT genesis at `path` in `network`, and returns it.
-pub fn load(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
-    let file = load_outline(path, network, filter)?;
-    file_check::COMETBFT.check(&file)?;
-    Ok(file)
-}
-
-fn load_outline(path: &Path, network: &mut Network, filter: outline::Filter<'_>) -> Result<Value, String> {
+/// Stores the `outline` of the genesis at `path` in `network`, and returns it.
+///
+/// # Errors
+/// If the file cannot be read, or is not a JSON object.
+pub fn load_outline(path: &Path, network: &mut Network, filter: Filter<'_>) -> Result<Value, String> {
     // Unlike the outline, this checks every value and names the line of a mistake.
     if let Ok(text) = text::read(path, MAX_TEMPLATE) {
         serde_json::from_str::<BTreeMap<String, IgnoredAny>>(&text)
@@ -129,7 +108,7 @@ pub fn may_add_field(network: &Network, path: &str) -> bool {
 }
 
 /// Returns the error for the dotted `path`, which `document` lacks. `key` is the path as the scenario has it.
-pub(super) fn unknown_field(document: &Value, path: &str, key: &str) -> PathError {
+pub fn unknown_field(document: &Value, path: &str, key: &str) -> PathError {
     let mut problem = "the genesis has no such field;".to_owned();
     let mut table = document;
     for segment in path.split('.') {
@@ -148,102 +127,16 @@ pub(super) fn unknown_field(document: &Value, path: &str, key: &str) -> PathErro
     )
 }
 
-/// Copies the chain ID and the initial height of a genesis `file` to `network`, unless it already sets them.
-pub fn import(file: &Value, network: &mut Network) {
-    for field in ["chain_id", "initial_height"] {
-        let Some(value) = file.get(field).cloned() else {
-            continue;
-        };
-        if field != "chain_id" || network.overrides.chain_id.is_none() {
-            network.config.entry(format!("{PREFIX}{field}")).or_insert(value);
-        }
-    }
-    if let Some(Value::String(id)) = network.config.get("genesis.chain_id") {
-        network.overrides.chain_id.get_or_insert_with(|| id.clone());
-    }
-}
-
-/// Copies the time, the consensus parameters and the application's state from a genesis `file` to `document`.
-pub fn merge_file(document: &mut Value, mut file: Value) {
-    for (from, to) in [
-        ("/genesis_time", "genesis_time"),
-        ("/consensus_params", "consensus_params"),
-        // The layout of Cosmos SDK 0.50 and later.
-        ("/consensus/params", "consensus_params"),
-        ("/app_hash", "app_hash"),
-        ("/app_state", "app_state"),
-    ] {
-        if let Some(value) = file.pointer_mut(from).filter(|value| !value.is_null()) {
-            document[to] = value.take();
-        }
-    }
-}
-
 /// Sets the field at the dotted `path`. A number that replaces a string is written as a string, because Go's JSON
 /// encodes 64-bit integers as strings and rejects them as numbers.
-pub(super) fn set_field(document: &mut Value, path: &str, value: &Value) -> Result<(), PathError> {
+///
+/// # Errors
+/// If the path cannot exist in `document`.
+pub fn set_field(document: &mut Value, path: &str, value: &Value) -> Result<(), PathError> {
     let slot = path::entry(document, PREFIX, &format!("{PREFIX}{path}"))?;
     *slot = match value {
         Value::Number(number) if slot.is_string() && !outline::is_reference(slot) => json!(number.to_string()),
         _ => value.clone(),
     };
     Ok(())
-}
-
-/// Applies the `genesis.*` keys of `config` to `document`, and returns an error for each key that cannot be set.
-///
-/// A node would silently ignore a misspelled field. A path must therefore exist in `document` or in `optional`, which
-/// lists the valid fields that `document` omits, unless `may_add` accepts it.
-pub fn apply(
-    document: &mut Value,
-    optional: &Value,
-    config: &BTreeMap<String, Value>,
-    may_add: &dyn Fn(&str) -> bool,
-) -> Vec<PathError> {
-    let mut errors = Vec::new();
-    for (key, value) in config {
-        if key.starts_with(PREFIX)
-            && let Err(error) = set(document, optional, key, value, may_add)
-        {
-            errors.push(error);
-        }
-    }
-    if initial_height(config).is_none() {
-        let reason = format!("the value must be an integer from 1 to {MAX_INITIAL_HEIGHT}");
-        errors.push(PathError::invalid(INITIAL_HEIGHT, reason));
-    }
-    errors
-}
-
-/// Returns whether the dotted `path` is in the state of the application.
-pub fn is_in_app_state(path: &str) -> bool {
-    path.split('.').next() == Some("app_state")
-}
-
-fn set(
-    document: &mut Value,
-    optional: &Value,
-    key: &str,
-    value: &Value,
-    may_add: &dyn Fn(&str) -> bool,
-) -> Result<(), PathError> {
-    let at = &key[PREFIX.len()..];
-    if at.split('.').next() == Some("validators") {
-        let reason = "trialnet writes the validator set; use `count` and `power` in `[network.groups]`";
-        return Err(PathError::invalid(key, reason));
-    }
-    let default = path::get(document, at).or_else(|| path::get(optional, at)).cloned();
-    // `path::entry` adds the field, so this error must be built first.
-    let unknown = if default.is_some() || may_add(at) {
-        None
-    } else {
-        Some(unknown_field(document, at, key))
-    };
-    // A path that cannot exist has a more precise error.
-    let slot = path::entry(document, PREFIX, key)?;
-    if let Some(error) = unknown {
-        return Err(error);
-    }
-    *slot = default.unwrap_or_default();
-    set_field(document, at, value)
 }

@@ -36,6 +36,6 @@ pub use self::genesis::import_genesis_template;
 pub use self::genesis::path::PathError;
 pub use self::keys::{ExternalKeys, ValidatorKey};
 pub use self::network::chain_id;
-pub use self::set::ChainSet;
+pub use self::set::{ChainList, ChainSet};
 pub use self::tx::membership::{power_tx, validator_key};
 pub use self::tx::{SENDERS, count_spare_senders, load_tx, parse_messages, sender, tx_bytes};

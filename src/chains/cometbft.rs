@@ -16,6 +16,7 @@
 pub(crate) mod config;
 pub(crate) mod consensus_key;
 pub(crate) mod empty_blocks;
+pub(crate) mod genesis;
 pub(crate) mod genesis_time;
 pub(crate) mod operator_files;
 pub(crate) mod ready_made;
@@ -25,14 +26,14 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
+use trialnet_chain::genesis::{PREFIX, may_add_field, scenario_file};
 use trialnet_chain::keys::ed25519;
 use trialnet_chain::network::{GENESIS_TIME, genesis_validators, json_file, node_settings};
-use trialnet_chain::tx::membership::kvstore_tx;
 use trialnet_chain::workload::Workload;
 use trialnet_chain::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, EmptyBlocks,
     ExternalKeys, JobOutputs, MembershipMethod, P2P, PathError, PowerTransactions, ReadyMadeHome, ValidatorKey,
-    chain_id, genesis,
+    chain_id,
 };
 use trialnet_model::definition::query::{Operation, Queries};
 use trialnet_model::definition::spec::{Addresses, JobOutput};
@@ -49,7 +50,7 @@ use self::config::{CONFIG_FILE, CONSENSUS_OVERHEAD_MS, METRICS_KEY, PEX, PPROF_K
 use self::consensus_key::{KEY_TYPE, KEY_TYPES};
 use self::operator_files::Overridden;
 use self::ready_made::ReadyMadeFiles;
-use crate::kvstore::Kvstore;
+use crate::kvstore::{Kvstore, kvstore_tx};
 
 /// The [`Chain`] implementation that configures and queries CometBFT nodes.
 #[derive(Clone, Copy, Debug)]
@@ -241,7 +242,7 @@ impl Configuration for Cometbft {
     }
 
     fn is_shared(&self, key: &str) -> bool {
-        key.starts_with(genesis::PREFIX)
+        key.starts_with(PREFIX)
     }
 
     fn is_in_genesis(&self, key: &str) -> bool {
@@ -259,6 +260,11 @@ impl Configuration for Cometbft {
 
     fn read_home(&self, home: &Path) -> Result<ReadyMadeHome, String> {
         ready_made::read_home(home)
+    }
+
+    fn app_uses_socket(&self, network: &Network) -> bool {
+        let address = network.config.get(PROXY_APP).and_then(Value::as_str);
+        !address.is_some_and(|address| address.starts_with("tcp://"))
     }
 
     fn import_genesis(&self, path: &Path, network: &mut Network) -> Result<(), String> {
@@ -495,11 +501,11 @@ fn genesis_document(plan: &Plan, keys: &ExternalKeys) -> (Value, Vec<PathError>)
         "validators": validators,
         "app_hash": "",
     });
-    genesis::merge_file(&mut document, genesis::scenario_file(&plan.network));
+    genesis::merge_file(&mut document, scenario_file(&plan.network));
     // Without a state from a file, the fields of the application are unknown.
     let has_state = document.get("app_state").is_some();
     let errors = genesis::apply(&mut document, &Value::Null, &plan.network.config, &|path| {
-        genesis::may_add_field(&plan.network, path) || (!has_state && genesis::is_in_app_state(path))
+        may_add_field(&plan.network, path) || (!has_state && genesis::is_in_app_state(path))
     });
     (document, errors)
 }

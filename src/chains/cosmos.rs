@@ -325,7 +325,7 @@ impl Configuration for CosmosSdk {
     }
 
     fn initial_height(&self, network: &Network) -> Option<u64> {
-        trialnet_chain::genesis::initial_height(&network.config)
+        cometbft::genesis::initial_height(&network.config)
     }
 
     fn empty_blocks(&self, plan: &Plan) -> Vec<EmptyBlocks> {
@@ -368,6 +368,13 @@ impl Accounts for CosmosSdk {
 }
 
 impl Transactions for CosmosSdk {
+    fn explain_code(&self) -> Option<ConfigProblem> {
+        let message = "`code` is the bytecode of an Ethereum contract, in hex";
+        let help = "store a CosmWasm contract with `tx = { from = \"validator-0\", message = { \"@type\" = \
+                    \"/cosmwasm.wasm.v1.MsgStoreCode\", wasm_byte_code.file = \"./contract.wasm\" } }`";
+        Some(ConfigProblem::of_value(message.to_owned()).with_help(help))
+    }
+
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8> {
         transfer_builder(plan, id.to_owned(), text.to_owned())(0)
     }

@@ -3,16 +3,17 @@
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
-use trialnet_chain::accounts::GENESIS_ALLOC;
 use trialnet_chain::workload::Workload;
-use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Transactions, TxRequest};
+use trialnet_chain::{
+    Accounts, Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration, Transactions, TxRequest,
+};
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::{Load, Network, Plan, Version};
 use trialnet_rpc::{BatchFuture, Connection, NodeClient, QueryClient, Rpc, RpcFuture};
-use trialnet_template::Templates;
 
 use crate::ethereum;
+use crate::ethereum::accounts::{GENESIS_ALLOC, genesis_alloc, reads_genesis_alloc};
 use crate::kvstore::Kvstore;
 
 /// A chain whose nodes are set up and queried as [`Network::definition`] describes.
@@ -63,12 +64,17 @@ impl Chain for Declarative {
 
     fn plan_variables(&self, plan: &Plan) -> Value {
         // Only on demand, because a load has many senders whose keys must be derived.
-        match &plan.network.definition {
-            Some(definition) if Templates::of_definition(definition).read(GENESIS_ALLOC) => {
-                json!({ GENESIS_ALLOC: ethereum::genesis_alloc(plan) })
-            }
-            _ => Value::Null,
+        if !reads_genesis_alloc(&plan.network) {
+            return Value::Null;
         }
+        json!({ GENESIS_ALLOC: genesis_alloc(plan) })
+    }
+
+    fn accounts(&self, network: &Network) -> Option<&'static dyn Accounts> {
+        if reads_genesis_alloc(network) {
+            return Some(&ethereum::Signer);
+        }
+        None
     }
 
     fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient> {
@@ -81,7 +87,7 @@ impl Chain for Declarative {
 
     fn workload(&self, network: &Network) -> Option<Workload> {
         let queries = network.queries()?;
-        if queries.signs_ethereum_txs() {
+        if queries.needs_signed_txs() {
             return Some(Workload::Transfers(&ethereum::Signer));
         }
         let can_confirm_writes = queries.commits_on_send() || queries.can_find_tx();
@@ -103,7 +109,7 @@ impl Chain for Declarative {
 impl Declarative {
     /// Returns the transactions that suit the client of a definition.
     fn transactions(plan: &Plan) -> &'static dyn Transactions {
-        if plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
+        if plan.network.queries().is_some_and(Queries::needs_signed_txs) {
             &ethereum::Signer
         } else {
             &Kvstore
@@ -112,6 +118,10 @@ impl Declarative {
 }
 
 impl Transactions for Declarative {
+    fn check_definition(&self, definition: &Definition) -> Result<(), ConfigProblem> {
+        ethereum::Signer.check_definition(definition)
+    }
+
     fn sign_request<'a>(
         &'a self,
         plan: &'a Plan,

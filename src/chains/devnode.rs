@@ -11,7 +11,6 @@ use trialnet_chain::config::ValueKind::{AtLeast, Managed, Matching, Text};
 use trialnet_chain::config::{BLOCK_TIME, LISTENS, NODE_NAME, PEERS, ValueKind};
 use trialnet_chain::keys::{Key, Purpose, ed25519};
 use trialnet_chain::network::{GENESIS_TIME, genesis_validators, json_file, node_settings};
-use trialnet_chain::tx::membership::kvstore_tx;
 use trialnet_chain::{
     Chain, ChainCapabilities, ChainError, ChainInfo, ChainVariables, ConfigProblem, Configuration, JobOutputs,
     MembershipMethod, PowerTransactions, ValidatorKey, chain_id, topology,
@@ -23,7 +22,7 @@ use trialnet_model::plan::membership::PowerChange;
 use trialnet_model::{Ms, Network, Node, Plan, Version};
 use trialnet_rpc::{CometClient, Connection, NodeClient};
 
-use crate::kvstore::Kvstore;
+use crate::kvstore::{Kvstore, kvstore_tx};
 
 /// The [`Chain`] implementation that configures and queries trialnet's built-in nodes.
 #[derive(Clone, Copy, Debug)]

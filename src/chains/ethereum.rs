@@ -1,26 +1,26 @@
 //! What all Ethereum networks share: funded accounts and signed transactions.
 
+pub(crate) mod accounts;
 mod tx;
 
 use std::ops::RangeInclusive;
 
-use serde_json::{Value, json};
-use trialnet_chain::accounts::{derive_key, ethereum_address, key_name, operator, parse_wei};
-use trialnet_chain::keys::secp256k1::parse_ethereum_address;
+use serde_json::json;
+use trialnet_chain::accounts::derive_key;
 use trialnet_chain::keys::secp256k1::{Key, keccak};
-use trialnet_chain::network::network_id;
-use trialnet_chain::tx::{funded_name, sender, senders};
+use trialnet_chain::network::{NETWORK_ID, network_id};
+use trialnet_chain::tx::{funded_name, sender};
 use trialnet_chain::workload::{Bank, SignedTransfer, TransferBalances};
-use trialnet_chain::{Accounts, Contracts, Transactions, TxRequest};
+use trialnet_chain::{ConfigProblem, Contracts, Transactions, TxRequest};
+use trialnet_model::definition::Definition;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::{Call, Load, Plan};
 use trialnet_rpc::{BatchFuture, EthClient, Rpc, RpcError, RpcFuture};
+use trialnet_template::Templates;
 
+use self::accounts::{GENESIS_ALLOC, parse_ethereum_address, parse_wei};
 use self::tx::{Offer, Transaction};
-
-/// The balance of each sender in the genesis, in wei: a million ether.
-pub(crate) const BALANCE: u128 = 1_000_000 * 10_u128.pow(18);
 
 /// Parts of the errors with which an execution client rejects a transaction's fee, gas limit or nonce. It has the same
 /// words for a sender that cannot pay the fee as for an overdraft, so [`Endpoint::sign_request`] rules that out.
@@ -40,6 +40,21 @@ const REJECTED_FEE_OR_NONCE: [&str; 7] = [
 pub(crate) struct Signer;
 
 impl Transactions for Signer {
+    /// The genesis must fund the senders, and have the chain ID for which they sign.
+    fn check_definition(&self, definition: &Definition) -> Result<(), ConfigProblem> {
+        let templates = Templates::of_definition(definition);
+        for name in [GENESIS_ALLOC, NETWORK_ID] {
+            if !templates.read(name) {
+                let message =
+                    format!("no template of the chain definition uses `{name}`, so nodes would refuse transactions");
+                let help = "in the genesis, set `alloc` to `{{ genesis_alloc | tojson }}` and `chainId` to \
+                            `{{ network_id }}`; or add `send_tx` to `[queries]`";
+                return Err(ConfigProblem::of_value(message).with_help(help));
+            }
+        }
+        Ok(())
+    }
+
     fn rejects_fee_or_signature(&self, _plan: &Plan, log: &str) -> bool {
         // A contract may revert with any text.
         !log.contains("execution reverted") && REJECTED_FEE_OR_NONCE.iter().any(|text| log.contains(text))
@@ -225,25 +240,6 @@ impl Contracts for Signer {
     }
 }
 
-/// Returns the value of the template variable `genesis_alloc`: `{"0xADDRESS": {"balance": "0xWEI"}, …}`.
-pub(crate) fn genesis_alloc(plan: &Plan) -> Value {
-    let senders = sender_addresses(plan).map(|address| (address, BALANCE));
-    senders
-        .chain(account_balances(plan))
-        .map(|(address, wei)| (format!("0x{address}"), json!({ "balance": format!("{wei:#x}") })))
-        .collect()
-}
-
-/// Returns the addresses that steps may send from: those of the `tx` and `load` steps, and of the nodes' operators.
-pub(crate) fn sender_addresses(plan: &Plan) -> impl Iterator<Item = String> {
-    let plan = plan.genesis_plan();
-    let mut names = senders(plan);
-    if plan.network.overrides.has_mnemonics {
-        names.extend(plan.network.nodes.iter().map(|node| operator(&node.name)));
-    }
-    names.into_iter().map(|name| derive_key(plan, &name).address())
-}
-
 /// Returns the key of the account that receives all transfers from the account `from`.
 pub(crate) fn receiver(plan: &Plan, from: &str) -> Key {
     derive_key(plan, &format!("to {}", funded_name(plan, from)))
@@ -262,26 +258,5 @@ fn transaction<'a>(plan: &Plan, nonce: u64, to: Option<[u8; 20]>, data: &'a [u8]
         chain_id: network_id(plan),
         // A Clique network may start before London, the fork that introduced dynamic fees.
         is_legacy: plan.network.consensus == ConsensusModel::Clique,
-    }
-}
-
-/// Returns the address and the balance in wei of each of the scenario's accounts.
-pub(crate) fn account_balances(plan: &Plan) -> impl Iterator<Item = (String, u128)> {
-    let accounts = plan.network.overrides.accounts.iter();
-    accounts.map(|(name, amount)| (declared_address(plan, name), parse_wei(amount).unwrap_or(BALANCE)))
-}
-
-/// Returns the address of the scenario's account `name`, in lower-case hex.
-fn declared_address(plan: &Plan, name: &str) -> String {
-    hex::encode(ethereum_address(plan, &key_name(name)))
-}
-
-impl Accounts for Signer {
-    fn check_balance(&self, amount: &str) -> Result<(), &'static str> {
-        parse_wei(amount).map(drop)
-    }
-
-    fn address(&self, plan: &Plan, name: &str) -> String {
-        format!("0x{}", declared_address(plan, name))
     }
 }

@@ -39,7 +39,8 @@ use trialnet_model::definition::spec::{Addresses, NodeSpec};
 use trialnet_model::{KeySeed, Ms, Network, Node, Plan, Role, Version};
 use trialnet_rpc::{Connection, EthClient, NodeClient, Rpc, RpcError, RpcFuture};
 
-use crate::ethereum::{BALANCE, Signer, account_balances, receiver, sender_addresses};
+use crate::ethereum::accounts::{BALANCE, account_balances, sender_addresses};
+use crate::ethereum::{Signer, receiver};
 
 /// The [`Chain`] implementation that configures and queries geth nodes with Clique.
 #[derive(Clone, Copy, Debug)]

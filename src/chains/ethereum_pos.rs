@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use serde_json::Value;
 use trialnet_chain::config::ValueKind;
 use trialnet_chain::workload::Workload;
-use trialnet_chain::{Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration};
+use trialnet_chain::{Accounts, Chain, ChainCapabilities, ChainInfo, ConfigProblem, Configuration};
 use trialnet_model::definition::Executable;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::{Network, Plan, Version};
@@ -64,6 +64,10 @@ impl Chain for ProofOfStake {
 
     fn plan_variables(&self, plan: &Plan) -> Value {
         CUSTOM.plan_variables(plan)
+    }
+
+    fn accounts(&self, network: &Network) -> Option<&'static dyn Accounts> {
+        CUSTOM.accounts(network)
     }
 
     fn client(&self, connection: Connection, queries: Option<&Queries>) -> Box<dyn NodeClient> {

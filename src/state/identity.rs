@@ -19,7 +19,7 @@ pub fn identify_accounts(network: &Network) -> BTreeMap<String, String> {
     for (name, source) in &network.overrides.account_sources {
         if let AccountSource::Mnemonic(text) = source
             && let Ok(words) = mnemonic::reveal(text)
-            && let Some(key) = mnemonic::derive_key(&words, mnemonic::ETHEREUM)
+            && let Some(key) = mnemonic::derive_key(&words, mnemonic::DEFAULT_COIN_TYPE)
         {
             addresses.insert(name.clone(), key.address());
         }

@@ -149,6 +149,11 @@ pub trait Configuration: Send + Sync {
         vec![EmptyBlocks::ALWAYS; plan.network.nodes.len()]
     }
 
+    /// Returns whether nodes reach their external application through the Unix socket that trialnet provides.
+    fn app_uses_socket(&self, _network: &Network) -> bool {
+        true
+    }
+
     /// Returns whether a configuration key is network-wide, like those of a shared genesis. Nodes cannot override such
     /// a key.
     fn is_shared(&self, _key: &str) -> bool {
@@ -205,12 +210,12 @@ pub trait Accounts: Send + Sync {
     /// A description of the valid amounts, if `amount` is not one.
     fn check_balance(&self, amount: &str) -> Result<(), &'static str>;
 
-    /// Checks an address that a scenario gives. The default takes Ethereum's format.
+    /// Checks an address that a scenario gives. The default accepts any text.
     ///
     /// # Errors
     /// A description of the valid addresses, if `address` is not one.
-    fn check_address(&self, address: &str) -> Result<(), &'static str> {
-        crate::keys::secp256k1::parse_ethereum_address(address).map(drop)
+    fn check_address(&self, _address: &str) -> Result<(), &'static str> {
+        Ok(())
     }
 
     /// Returns the address of the account `name`.
@@ -239,6 +244,20 @@ impl Configuration for NoConfiguration {
 
 /// The transactions of `tx` and `load` steps.
 pub trait Transactions: Send + Sync {
+    /// Checks that nodes will accept the transactions that the chain signs for a `definition` whose client takes only
+    /// signed ones.
+    ///
+    /// # Errors
+    /// If its genesis does not fund the senders, for example.
+    fn check_definition(&self, _definition: &Definition) -> Result<(), ConfigProblem> {
+        Ok(())
+    }
+
+    /// Explains the `code` of a `tx` step that is not hex, if it may be meant for another kind of contract.
+    fn explain_code(&self) -> Option<ConfigProblem> {
+        None
+    }
+
     /// Encodes the transaction of the `tx` step `id`, with `text` as its payload.
     fn text_tx(&self, plan: &Plan, id: &str, text: &str) -> Vec<u8>;
 

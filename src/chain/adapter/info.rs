@@ -10,6 +10,8 @@ use trialnet_model::Ms;
 pub struct ChainInfo {
     /// The value of `network.chain` in scenarios.
     pub name: &'static str,
+    /// The name in messages that say which chains have a feature, such as `Cosmos SDK`. The default is `name`.
+    pub title: &'static str,
     /// A one-sentence description of the chain, shown in the JSON schema and the command line help.
     pub description: &'static str,
     /// The text of the chain's definition file, which validation reads like a user's. `None` only for the chain of the
@@ -49,6 +51,14 @@ pub struct ChainInfo {
     pub unset_env: &'static [&'static str],
     /// Pairs of a text in the output of a node that has exited, and an explanation to show with it.
     pub exit_hints: &'static [(&'static str, &'static str)],
+    /// Pairs of a scenario's key, such as `tx.message`, and the chain's example or advice for an error at that key. See
+    /// [`ChainSet::key_hint`](crate::ChainSet::key_hint).
+    pub key_hints: &'static [(&'static str, &'static str)],
+    /// Pairs of the start of an HTTP path, and the port that a request for it uses by default, on any node that has a
+    /// port of that name.
+    pub path_ports: &'static [(&'static str, &'static str)],
+    /// Pairs of the name and the TOML text of the definitions that a service can name in `extends`.
+    pub services: &'static [(&'static str, &'static str)],
     /// The configuration key that sets a block height at which a node halts; `None` if the chain has none. The node
     /// must exit with code 0, or log one of [`Self::halt_messages`].
     pub halt_key: Option<&'static str>,
@@ -97,6 +107,7 @@ impl ChainInfo {
     pub const fn new(name: &'static str, description: &'static str, default_version: &'static str) -> Self {
         Self {
             name,
+            title: name,
             description,
             definition_file: None,
             is_declarative: false,
@@ -116,6 +127,9 @@ impl ChainInfo {
             template: None,
             unset_env: &[],
             exit_hints: &[],
+            key_hints: &[],
+            path_ports: &[],
+            services: &[],
             halt_key: None,
             halt_messages: &[],
             metrics_key: None,
@@ -133,7 +147,8 @@ impl ChainInfo {
     }
 
     /// Reads the constants from the text of a definition file: from its `name` and `description`, and from the table
-    /// `[adapter]`, whose keys are the other fields except for `template`. Validation reads the rest of the file.
+    /// `[adapter]`, whose keys are the other fields except for `template` and `services`. Validation reads the rest of
+    /// the file.
     ///
     /// The strings are never freed, so call this once for each chain, as in a `LazyLock`.
     ///
@@ -145,11 +160,8 @@ impl ChainInfo {
         let file: &'static Constants = Box::leak(Box::new(file));
         let adapter = &file.adapter;
         let defaults = Self::new(&file.name, &file.description, &adapter.default_version);
-        let exit_hints = adapter
-            .exit_hints
-            .iter()
-            .map(|(text, hint)| (text.as_str(), hint.as_str()));
         Self {
+            title: adapter.title.as_deref().unwrap_or(defaults.title),
             definition_file: Some(text),
             is_declarative: adapter.is_declarative,
             versions: leak_list(&adapter.versions),
@@ -165,7 +177,9 @@ impl ChainInfo {
             version_command: adapter.version_command.as_deref(),
             merged_files: leak_list(&adapter.merged_files),
             unset_env: leak_list(&adapter.unset_env),
-            exit_hints: Vec::leak(exit_hints.collect()),
+            exit_hints: leak_pairs(&adapter.exit_hints),
+            key_hints: leak_pairs(&adapter.key_hints),
+            path_ports: leak_pairs(&adapter.path_ports),
             halt_key: adapter.halt_key.as_deref(),
             halt_messages: leak_list(&adapter.halt_messages),
             metrics_key: adapter.metrics_key.as_deref(),
@@ -188,6 +202,11 @@ fn leak_list(texts: &'static [String]) -> &'static [&'static str] {
     Vec::leak(texts.iter().map(String::as_str).collect())
 }
 
+fn leak_pairs(table: &'static BTreeMap<String, String>) -> &'static [(&'static str, &'static str)] {
+    let pairs = table.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    Vec::leak(pairs.collect())
+}
+
 /// The keys of a definition file from which [`ChainInfo`] is built.
 #[derive(Deserialize)]
 struct Constants {
@@ -202,6 +221,7 @@ struct Constants {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct AdapterTable {
+    title: Option<String>,
     is_declarative: bool,
     default_version: String,
     versions: Vec<String>,
@@ -215,6 +235,8 @@ struct AdapterTable {
     merged_files: Vec<String>,
     unset_env: Vec<String>,
     exit_hints: BTreeMap<String, String>,
+    key_hints: BTreeMap<String, String>,
+    path_ports: BTreeMap<String, String>,
     halt_key: Option<String>,
     halt_messages: Vec<String>,
     metrics_key: Option<String>,

@@ -19,42 +19,6 @@ pub struct Format {
     pub nested: &'static [(&'static str, &'static [&'static str])],
 }
 
-/// The genesis of CometBFT and of the Cosmos SDK.
-pub(super) const COMETBFT: Format = Format {
-    name: "CometBFT or Cosmos SDK",
-    used: &[
-        "chain_id",
-        "genesis_time",
-        "initial_height",
-        "consensus_params",
-        "consensus",
-        "app_hash",
-        "app_state",
-    ],
-    ignored: &["validators", "app_name", "app_version"],
-    nested: &[
-        ("consensus", &["params"]),
-        ("params", CONSENSUS_PARAMS),
-        ("consensus_params", CONSENSUS_PARAMS),
-        ("block", &["max_bytes", "max_gas"]),
-        ("evidence", &["max_age_num_blocks", "max_age_duration", "max_bytes"]),
-        ("validator", &["pub_key_types"]),
-        ("abci", &["vote_extensions_enable_height"]),
-        ("feature", &["vote_extensions_enable_height", "pbts_enable_height"]),
-        ("synchrony", &["precision", "message_delay"]),
-    ],
-};
-
-const CONSENSUS_PARAMS: &[&str] = &[
-    "block",
-    "evidence",
-    "validator",
-    "version",
-    "abci",
-    "feature",
-    "synchrony",
-];
-
 impl Format {
     /// Checks that at least half of the fields of `file` are those of this format, and that none is misspelled. A fork
     /// of the chain may have added fields of its own.

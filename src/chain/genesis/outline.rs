@@ -38,7 +38,7 @@ static REFERENCE: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Is called with the dotted path of each list and the text of each of its elements, or the first MiB of it. Returns
 /// whether the outline must include the element, even if the list is long.
-pub(crate) type Filter<'a> = &'a mut dyn FnMut(&str, &[u8]) -> bool;
+pub type Filter<'a> = &'a mut dyn FnMut(&str, &[u8]) -> bool;
 
 /// Returns whether a value of an outline is a reference.
 pub(crate) fn is_reference(value: &Value) -> bool {

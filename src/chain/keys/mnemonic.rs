@@ -12,8 +12,8 @@ use trialnet_model::sync::lock;
 use crate::keys::secp256k1::Key;
 use crate::keys::{Purpose, secret};
 
-/// The coin type of Ethereum (SLIP-44).
-pub const ETHEREUM: u32 = 60;
+/// The coin type (SLIP-44) of a chain that configures none. It is that of Ethereum, like [`Key::address`].
+pub const DEFAULT_COIN_TYPE: u32 = 60;
 
 /// The keys by mnemonic and coin type. A derivation takes milliseconds, and each template lists all accounts.
 static DERIVED: Mutex<BTreeMap<(String, u32), Key>> = Mutex::new(BTreeMap::new());
@@ -75,9 +75,9 @@ mod tests {
     fn derives_the_account_that_wallets_do() {
         // The first account of Hardhat and Anvil.
         let expected = "f39fd6e51aad88f6f4ce6ab8827279cfffb92266";
-        assert_eq!(derive_key(WORDS, ETHEREUM).unwrap().address(), expected);
+        assert_eq!(derive_key(WORDS, DEFAULT_COIN_TYPE).unwrap().address(), expected);
         let typed = format!(" {}\n", WORDS.to_uppercase().replace(' ', "\n  "));
-        assert_eq!(derive_key(&typed, ETHEREUM).unwrap().address(), expected);
+        assert_eq!(derive_key(&typed, DEFAULT_COIN_TYPE).unwrap().address(), expected);
         assert_ne!(derive_key(WORDS, 118).unwrap().address(), expected);
     }
 

@@ -10,16 +10,6 @@ use trialnet_model::KeySeed;
 
 use crate::keys::{Purpose, secret};
 
-/// Parses an Ethereum address, such as `0x70997970C51812dc3A010C7d01b50e0d17dc79C8`.
-///
-/// # Errors
-/// A description of the valid addresses, if `text` is not one.
-pub fn parse_ethereum_address(text: &str) -> Result<[u8; 20], &'static str> {
-    let bytes = text.strip_prefix("0x").and_then(|digits| hex::decode(digits).ok());
-    let address = bytes.and_then(|bytes| bytes.try_into().ok());
-    address.ok_or("write `0x` and 40 hex digits")
-}
-
 /// A secp256k1 key pair of an account or node.
 #[derive(Clone)]
 pub struct Key(SigningKey);

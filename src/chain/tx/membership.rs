@@ -46,20 +46,6 @@ pub fn power_tx(
     Ok(encoder.power_tx(plan, id, change, &key, version))
 }
 
-/// Encodes a voting power change as a transaction for the key-value application, which recognizes it by `prefix`.
-///
-/// Nodes reject a transaction that they have seen recently. If the plan repeats a change, the power therefore gets one
-/// leading zero per repetition, which makes the bytes unique without changing the value.
-pub fn kvstore_tx(prefix: &str, plan: &Plan, id: &str, change: &PowerChange, key: &ValidatorKey) -> Vec<u8> {
-    let PowerChange { validator, power } = change;
-    let before = plan
-        .power_changes()
-        .take_while(|(step, ..)| !has_action_id(step, id))
-        .filter(|(_, other, to)| *other == validator && to == power)
-        .count();
-    format!("{prefix}{}!{}{power}", key.public, "0".repeat(before)).into_bytes()
-}
-
 /// Returns whether `step` is the transaction or validator change with this action ID. Unlike `Step::id`, the action ID
 /// is always set.
 pub fn has_action_id(step: &Step, id: &str) -> bool {

@@ -3,7 +3,6 @@
 use serde_json::Value;
 pub(super) use trialnet_chain::accounts::operator;
 use trialnet_chain::accounts::{derive_key, key_name, source_of};
-use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_chain::tx::{funded_name, senders};
 use trialnet_model::plan::overrides::AccountSource;
 use trialnet_model::{Network, Plan};
@@ -12,6 +11,7 @@ use super::config::{
     ACCOUNT_KEY_TYPE, BECH32_PREFIX, BOND_DENOM, CONSENSUS_PREFIX, DENOM, OPERATOR_PREFIX, POWER_REDUCTION,
 };
 use super::tx::{Account, DEFAULT_POWER_REDUCTION, Notation, SECP256K1, STAKE};
+use crate::ethereum::accounts::parse_ethereum_address;
 
 /// Derives an account from a `name` that is used only within trialnet, such as a step ID.
 pub(super) fn account(plan: &Plan, name: &str) -> Account {

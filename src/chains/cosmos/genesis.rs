@@ -17,6 +17,7 @@ use super::config::BOND_DENOM;
 use super::fee::{GasPrices, coins_in_json, is_denom};
 use super::tx::{Candidate, DEFAULT_POWER_REDUCTION, GAS, STAKE, commission, is_ethereum_key};
 use super::{evm, import};
+use crate::cometbft;
 use crate::cometbft::consensus_key;
 
 /// How long a proposal is open for votes, unless the scenario sets another period in the genesis.
@@ -113,7 +114,7 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
         },
         "app_hash": "",
     });
-    genesis::merge_file(&mut document, genesis::scenario_file(&plan.network));
+    cometbft::genesis::merge_file(&mut document, genesis::scenario_file(&plan.network));
     document["app_state"] = state;
     for (at, value) in test_network_overrides(plan) {
         if (placeholder || path::get(&document, at).is_some())
@@ -131,8 +132,8 @@ fn assemble(plan: &Plan, state: Value, placeholder: bool) -> (Value, Vec<PathErr
     } });
     let config = normalize_keys(plan, &mut errors);
     // The fields of the modules are compared with those of the binary, once its `init` has run.
-    errors.extend(genesis::apply(&mut document, &optional, &config, &|path| {
-        genesis::is_in_app_state(path) || may_add_key(plan, &format!("{}{path}", genesis::PREFIX))
+    errors.extend(cometbft::genesis::apply(&mut document, &optional, &config, &|path| {
+        cometbft::genesis::is_in_app_state(path) || may_add_key(plan, &format!("{}{path}", genesis::PREFIX))
     }));
     for error in &mut errors {
         // Name the key in the layout in which the scenario wrote it.
@@ -248,7 +249,7 @@ fn add_accounts_and_validators(plan: &Plan, state: &mut Value) -> Result<(), Cha
     };
     let chain = chain_id(plan);
     // The SDK verifies signatures with account number 0 only at height 0, which it skips if the chain starts higher.
-    let numbered = genesis::initial_height(&plan.network.config) > Some(1);
+    let numbered = cometbft::genesis::initial_height(&plan.network.config) > Some(1);
     let gen_txs = genesis_validators(plan).map(|node| {
         let key = consensus_key::public_key(plan, &node.name);
         let candidate = Candidate {

@@ -10,7 +10,6 @@ use std::path::Path;
 use memchr::memmem::Finder;
 use serde_json::{Value, json};
 use trialnet_chain::accounts::COIN_TYPE;
-use trialnet_chain::genesis;
 use trialnet_chain::keys::mnemonic;
 use trialnet_model::Network;
 use trialnet_model::plan::overrides::AccountSource;
@@ -18,6 +17,7 @@ use trialnet_model::plan::overrides::AccountSource;
 use super::accounts::parse_address;
 use super::config::{BOND_DENOM, DENOM};
 use super::tx::{COSMOS_COIN_TYPE, address_bytes, encode_address, module_address};
+use crate::cometbft::genesis;
 
 /// The addresses of the modules `bonded_tokens_pool` and `not_bonded_tokens_pool`, without prefix and checksum.
 const POOLS: [&str; 2] = ["1fl48vsnmsdzcv85q5d2q4z5ajdha8yu3", "1tygms3xhhs3yv487phx3dw4a95jn7t7l"];
@@ -71,7 +71,9 @@ pub(super) fn load(path: &Path, network: &mut Network) -> Result<(), String> {
 /// chain's key type is not known yet, and its coin type only if the scenario sets it.
 fn list_own_addresses(network: &Network) -> Vec<Finder<'static>> {
     let configured = network.config.get(COIN_TYPE).and_then(Value::as_u64);
-    let coin_types = configured.map_or(vec![COSMOS_COIN_TYPE, mnemonic::ETHEREUM], |number| vec![number as u32]);
+    let coin_types = configured.map_or(vec![COSMOS_COIN_TYPE, mnemonic::DEFAULT_COIN_TYPE], |number| {
+        vec![number as u32]
+    });
     let mut addresses = Vec::new();
     for source in network.overrides.account_sources.values() {
         match source {

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::RpcData;
 use crate::plan::command::CommandLine;
+use crate::quorum::ConsensusModel;
 
 /// A request to a node. Its path, parameters, body, header values and command line are templates.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -153,6 +154,30 @@ crate::keywords! {
         Ethereum = "ethereum",
         /// Ethereum with proof of stake: JSON-RPC on the port `rpc`, and the Beacon API on the port `beacon`.
         EthereumPos = "ethereum-pos",
+    }
+}
+
+impl BuiltinClient {
+    /// The client that needs no query for blocks, validators or transactions.
+    pub const MOST_CAPABLE: Self = Self::Cometbft;
+
+    /// Returns whether the client sends its requests to the `path` of `[queries]`.
+    #[must_use]
+    pub const fn takes_path(self) -> bool {
+        matches!(self, Self::Ethereum)
+    }
+
+    /// Returns whether the client also reads the Beacon API, and with it the finalized height.
+    #[must_use]
+    pub const fn reads_beacon_api(self) -> bool {
+        matches!(self, Self::EthereumPos)
+    }
+
+    /// Returns whether the client lists the validators of a chain with this `consensus`.
+    #[must_use]
+    pub fn lists_validators(self, consensus: ConsensusModel) -> bool {
+        // Ethereum's JSON-RPC names the validators only for Clique.
+        self != Self::Ethereum || consensus == ConsensusModel::Clique
     }
 }
 
@@ -375,9 +400,16 @@ impl Queries {
         requests.any(Request::is_command)
     }
 
-    /// Returns whether trialnet signs Ethereum transactions itself: with an Ethereum client and without `send_tx`.
+    /// Returns whether trialnet can read the evidence of double signs from the nodes' blocks.
     #[must_use]
-    pub const fn signs_ethereum_txs(&self) -> bool {
+    pub fn reads_evidence(&self) -> bool {
+        self.client == Some(BuiltinClient::Cometbft) && self.block.is_none()
+    }
+
+    /// Returns whether the nodes take only transactions that the chain signs: with an Ethereum client and without
+    /// `send_tx`.
+    #[must_use]
+    pub const fn needs_signed_txs(&self) -> bool {
         self.send_tx.is_none() && matches!(self.client, Some(BuiltinClient::Ethereum | BuiltinClient::EthereumPos))
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::definition::query::{BuiltinClient, Queries};
+use crate::definition::query::Queries;
 use crate::definition::{Component, Definition, Executable};
 use crate::plan::binary::Download;
 use crate::plan::command::CommandLine;
@@ -199,10 +199,12 @@ impl Network {
     #[must_use]
     pub fn exposes(&self, data: RpcData) -> bool {
         self.queries().is_none_or(|queries| {
-            // Ethereum's JSON-RPC names the validators only for Clique.
-            let lacks_validators =
-                queries.client == Some(BuiltinClient::Ethereum) && self.consensus != ConsensusModel::Clique;
-            (queries.provides(data)).unwrap_or(data != RpcData::Validators || !lacks_validators)
+            let lists_validators = queries
+                .client
+                .is_none_or(|client| client.lists_validators(self.consensus));
+            queries
+                .provides(data)
+                .unwrap_or(data != RpcData::Validators || lists_validators)
         })
     }
 

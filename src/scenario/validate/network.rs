@@ -88,7 +88,9 @@ pub(super) fn validate_network(
     }
     self::gateways::fund_clients(&mut net);
     self::initial_data::apply_data(&mut net, raw, out);
-    if let Some(key) = (raw.network.as_ref().filter(|_| net.nodes_known)).and_then(|network| network.differing.as_ref())
+    if net.nodes_known
+        && let Some(network) = &raw.network
+        && let Some(key) = &network.differing
     {
         net.plan.network.differences = super::differing::validate_differences(&net, raw, key, out).unwrap_or_default();
     }
@@ -188,8 +190,10 @@ fn apply_network_keys(
     net.plan.network.config.extend(settings);
     check_attached_ports(net, attach.as_ref(), out);
     apply_genesis_settings(net, network, out);
-    let created = net.chain.filter(|_| attach.is_none());
-    net.plan.network.initial_height = created.and_then(|chain| chain.configuration().initial_height(&net.plan.network));
+    net.plan.network.initial_height = match net.chain {
+        Some(chain) if attach.is_none() => chain.configuration().initial_height(&net.plan.network),
+        _ => None,
+    };
     net.configs.extend(config.map(|config| (None, config.clone())));
     check_combined_config(net, config, &[[].into()], out);
     net.plan.network.app = network.app.as_ref().and_then(|app| validate_app(net, app, out));
@@ -280,26 +284,21 @@ fn add_links_and_queries(
 /// Validates `[network.app]`, the ABCI application that runs next to each node.
 fn validate_app(net: &CheckedNetwork, app: &At<raw::App>, out: &mut Reporter<'_>) -> Option<App> {
     if net.chain.is_some_and(|chain| !chain.info().supports_external_app) {
-        let message = "`app` is only supported on CometBFT";
-        let help = "use `chain = \"cometbft\"`, or remove `app`";
+        let chains = out.chains_with(|chain| chain.info().supports_external_app);
+        let message = format!("`app` is only supported on {}", chains.titles());
+        let help = format!("use `{}`, or remove `app`", chains.first_as_key());
         return out.reject(code::APP, &app.key, message, "in this application", help);
     }
     let executable = validate_executable(&app.executable, out);
     // A key with a parse error must not also be reported as missing.
     if !out.has_parse_errors() {
         require_executable(code::APP, &executable, "the application", &app.key, out);
-        let address = net
-            .plan
-            .network
-            .config
-            .get("proxy_app")
-            .and_then(serde_json::Value::as_str);
-        let uses_tcp = address.is_some_and(|address| address.starts_with("tcp://"));
-        if !uses_tcp && !Templates::of_json(serde_json::json!(app.args.value())).read("socket") {
+        let uses_socket = net
+            .chain
+            .is_none_or(|chain| chain.configuration().app_uses_socket(&net.plan.network));
+        if uses_socket && !Templates::of_json(serde_json::json!(app.args.value())).read("socket") {
             let message = "the application's `args` do not include its socket path";
-            let help = "write `{{ socket }}` in `args`, for example `args = \"--address unix://{{ socket }}\"`; \
-             for TCP, \
-                        set `config.proxy_app = \"tcp://{{ node.ip }}:26658\"`";
+            let help = out.key_hint(net.chain, "app.args");
             out.report(code::APP, &app.key, message, "in this application", help);
         }
     }
@@ -313,8 +312,10 @@ fn validate_app(net: &CheckedNetwork, app: &At<raw::App>, out: &mut Reporter<'_>
 /// Validates `keys`, which sets how validator keys are generated.
 fn validate_key_source(net: &CheckedNetwork, keys: &At<Keys>, out: &mut Reporter<'_>) -> Option<Keys> {
     if keys.value == Keys::InPlace && net.chain.is_some_and(|chain| !chain.info().can_generate_keys) {
-        let message = "`keys = \"in-place\"` is only supported on CometBFT";
-        return out.reject_on_chain(&keys.at, message, "use `chain = \"cometbft\"`, or remove `keys`");
+        let chains = out.chains_with(|chain| chain.info().can_generate_keys);
+        let message = format!("`keys = \"in-place\"` is only supported on {}", chains.titles());
+        let help = format!("use `{}`, or remove `keys`", chains.first_as_key());
+        return out.reject_on_chain(&keys.at, message, &help);
     }
     if keys.value == Keys::InPlace && net.plan.network.persistence.is_lost(true) {
         let kept = net.plan.network.persistence.as_str();
@@ -385,8 +386,8 @@ fn add_groups(
 /// Reports a network that starts with fewer validators than its chain's definition requires.
 fn check_min_validators(network: &Network, span: &Span, out: &mut Reporter<'_>) {
     let least = network.stored_definition().map_or(0, |chain| chain.min_validators);
-    let is_initial_validator = |node: &&Node| node.role == Role::Validator && node.start == Start::Auto;
-    let count = network.nodes.iter().filter(is_initial_validator).count() as u64;
+    let validators = network.nodes.iter().filter(|node| node.role == Role::Validator);
+    let count = validators.filter(|node| node.start == Start::Auto).count() as u64;
     if count < least {
         let name = network.chain_name();
         let message = format!("`{name}` must start with at least {least} validators, found {count}");
@@ -457,6 +458,10 @@ fn validate_group(
     let place = config.as_ref();
     let config = validate_config_overrides(net, config.as_ref(), &version, out);
     check_combined_config(net, place, std::slice::from_ref(&config), out);
+    let start = match start.value() {
+        Some(start) if net.plan.network_has(Capability::StartedByRun) => start,
+        _ => Start::Auto,
+    };
     let mut nodes = Vec::new();
     for (index, power) in (0..count).zip(powers) {
         nodes.push(Node {
@@ -466,10 +471,7 @@ fn validate_group(
             power,
             version: version.clone(),
             config: config.clone(),
-            start: start
-                .value()
-                .filter(|_| net.plan.network_has(Capability::StartedByRun))
-                .unwrap_or(Start::Auto),
+            start,
             resources: resources.clone(),
             signs_as: None,
             twin_of: None,
@@ -486,8 +488,9 @@ fn check_sync(net: &CheckedNetwork, sync: &At<SyncMode>, start: Start, out: &mut
         return;
     }
     if net.chain.is_some_and(|chain| chain.capabilities().state_sync.is_none()) {
-        let help = "remove `sync`; state sync is available on Cosmos SDK chains";
-        out.reject_on_chain::<()>(&sync.at, "this chain does not support state sync", help);
+        let chains = out.chains_with(|chain| chain.capabilities().state_sync.is_some());
+        let help = format!("remove `sync`; state sync is available on {} chains", chains.titles());
+        out.reject_on_chain::<()>(&sync.at, "this chain does not support state sync", &help);
     } else if start == Start::Auto {
         let message = "nodes that start with the network cannot use state sync";
         let help = "add `start = \"manual\"` and a `start` step, or remove `sync`";

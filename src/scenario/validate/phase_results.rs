@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
 use trialnet_chain::{Chain, RPC};
 use trialnet_model::capability::NodeKind;
-use trialnet_model::definition::query::{BuiltinClient, Queries};
+use trialnet_model::definition::query::Queries;
 use trialnet_model::{Attach, Invariants, Node, NodeName, ObserveFrom, Outcome, Plan, Timeouts};
 use trialnet_template::Variables;
 
@@ -79,10 +79,8 @@ impl CheckedNetwork {
 
     /// Returns whether trialnet can read the evidence of double signs from the chain's blocks.
     pub(crate) fn reads_evidence(&self) -> bool {
-        let queries = self.plan.network.queries();
-        let reads_cometbft =
-            queries.is_some_and(|queries| queries.client == Some(BuiltinClient::Cometbft) && queries.block.is_none());
-        reads_cometbft || self.chain.is_some_and(|chain| chain.info().commits_evidence)
+        self.plan.network.queries().is_some_and(Queries::reads_evidence)
+            || self.chain.is_some_and(|chain| chain.info().commits_evidence)
     }
 
     pub(crate) fn all_nodes(&self) -> Nodes {
@@ -109,19 +107,25 @@ impl CheckedNetwork {
 
     /// Returns whether the chain's definition connects to the port `rpc` with TLS.
     pub(crate) fn serves_rpc_over_tls(&self) -> bool {
-        let queries = self.definition_keys.as_ref().and_then(|keys| keys.queries.as_ref());
-        let by_default = queries.map(|queries| &queries.defaults).is_some_and(|keys| {
-            keys.tls.as_ref().is_some_and(|tls| tls.0.is_some()) && keys.port.iter().all(|port| port.value == RPC)
-        });
+        if let Some(keys) = &self.definition_keys
+            && let Some(queries) = &keys.queries
+            && queries.defaults.tls.as_ref().is_some_and(|tls| tls.0.is_some())
+            && queries.defaults.port.as_ref().is_none_or(|port| port.value == RPC)
+        {
+            return true;
+        }
         let mut polled = self.plan.network.queries().into_iter().flat_map(Queries::polled);
-        by_default || polled.any(|(_, query)| query.request.port == RPC && query.request.tls.is_some())
+        polled.any(|(_, query)| query.request.port == RPC && query.request.tls.is_some())
     }
 
     /// Returns placeholders for the variables of the network, and of the node with the index `node`. `None` if the
     /// network is invalid.
     pub(crate) fn placeholder_variables(&self, node: Option<usize>) -> Option<Variables> {
+        if !self.nodes_known {
+            return None;
+        }
         let plan = &self.plan;
-        let chain = self.chain.filter(|_| self.nodes_known)?;
+        let chain = self.chain?;
         let outputs = chain.placeholder_outputs(plan);
         let addresses = placeholder_addresses(chain, plan);
         let network = NetworkVariables::new(chain, plan, &addresses, &outputs);
@@ -136,9 +140,11 @@ impl CheckedNetwork {
 
     /// Returns the template variables, with placeholders, of each node that `applies` selects.
     pub(crate) fn variables_where(&self, mut applies: impl FnMut(&Node) -> bool) -> Vec<Variables> {
-        let (Some(chain), plan) = (self.chain.filter(|_| self.nodes_known), &self.plan) else {
-            return Vec::new();
+        let chain = match self.chain {
+            Some(chain) if self.nodes_known => chain,
+            _ => return Vec::new(),
         };
+        let plan = &self.plan;
         let outputs = chain.placeholder_outputs(plan);
         let addresses = placeholder_addresses(chain, plan);
         let variables = NetworkVariables::new(chain, plan, &addresses, &outputs);

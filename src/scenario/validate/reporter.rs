@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use trialnet_chain::{Chain, ChainList};
 use trialnet_model::capability::{Need, NodeKind};
 use trialnet_model::codes::scenario as code;
 
@@ -83,6 +84,16 @@ impl<'a> Reporter<'a> {
     /// Rejects a feature that the chain does not support.
     pub(crate) fn reject_on_chain<T>(&mut self, span: &Span, message: impl Into<String>, help: &str) -> Option<T> {
         self.reject(code::UNSUPPORTED, span, message, "not supported on this chain", help)
+    }
+
+    /// Returns the known chains that have a feature, for the help of [`Self::reject_on_chain`].
+    pub(crate) fn chains_with(&self, has_feature: impl Fn(&dyn Chain) -> bool) -> ChainList {
+        self.options.chains.supporting(has_feature)
+    }
+
+    /// Returns the example or the advice that the chains have for an error at `key`, preferably that of `chain`.
+    pub(crate) fn key_hint(&self, chain: Option<&'static dyn Chain>, key: &str) -> &'static str {
+        self.options.chains.key_hint(chain, key)
     }
 
     /// Rejects the `feature` at `span` unless the backend's own nodes meet `need`. For settings that precede the nodes.

@@ -15,7 +15,7 @@ use trialnet_model::files::text;
 use trialnet_model::record::reading::MetricSelector;
 use trialnet_rpc::prometheus::METRICS;
 use trialnet_rpc::{BEACON, RESPONSE, RenderedRequest, is_dns_name, select_descriptors};
-use trialnet_template::{PLACEHOLDER, Templates, Variables};
+use trialnet_template::{PLACEHOLDER, TemplateError, Templates, Variables};
 
 use self::proto::compile_proto;
 use crate::diag::Span;
@@ -25,9 +25,6 @@ use crate::validate::needs::require_of_nodes;
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
-
-/// How the paths of the Cosmos SDK's REST API begin.
-const COSMOS_REST_PATHS: [&str; 3] = ["/cosmos/", "/cosmwasm/", "/ibc/"];
 
 /// The default port of a gRPC request, on a node that has it.
 const GRPC: &str = "grpc";
@@ -85,24 +82,20 @@ pub(super) fn validate_queries(
         defaults: Some(&raw.defaults),
         ..scope
     };
-    let mut plain = |query: &Option<At<raw::Query>>| {
-        let query = query.as_ref()?;
-        validate_query(net, &query.0, &query.at, scope, out)
-    };
     let queries = Queries {
         client: client.map(|client| client.value),
-        height: plain(&raw.height),
-        finalized: plain(&raw.finalized).or_else(|| Queries::from(client?.value).finalized),
-        peers: plain(&raw.peers),
-        syncing: plain(&raw.syncing),
-        version: plain(&raw.version),
-        mine: plain(&raw.mine),
+        height: validate_plain(net, raw.height.as_ref(), scope, out),
+        finalized: validate_plain(net, raw.finalized.as_ref(), scope, out)
+            .or_else(|| Queries::from(client?.value).finalized),
+        peers: validate_plain(net, raw.peers.as_ref(), scope, out),
+        syncing: validate_plain(net, raw.syncing.as_ref(), scope, out),
+        version: validate_plain(net, raw.version.as_ref(), scope, out),
+        mine: validate_plain(net, raw.mine.as_ref(), scope, out),
         init: validate_init(net, raw, scope, out),
-        client_path: raw
-            .defaults
-            .path
-            .value()
-            .filter(|_| client.is_some_and(|client| client.value == BuiltinClient::Ethereum)),
+        client_path: match client {
+            Some(client) if client.value.takes_path() => raw.defaults.path.value(),
+            _ => None,
+        },
         block: raw.block.as_ref().and_then(|block| {
             let query = validate_lookup(
                 net,
@@ -177,14 +170,21 @@ pub(super) fn validate_queries(
     (out.error_count() == before).then_some(queries)
 }
 
+/// Validates a query that has no keys of its own, if the definition has it.
+fn validate_plain(
+    net: &CheckedNetwork,
+    query: Option<&At<raw::Query>>,
+    scope: RequestScope<'_>,
+    out: &mut Reporter<'_>,
+) -> Option<Query> {
+    let query = query?;
+    validate_query(net, &query.0, &query.at, scope, out)
+}
+
 fn reject_unused_defaults(raw: &raw::Queries, queries: &Queries, out: &mut Reporter<'_>) {
     let used_by_client = queries.client_path.as_ref().map(|_| "path");
     let has_queries = raw.present.other_than(&raw::keys_of::<TransportKeys>()).is_some();
-    if let Some((name, at)) = raw
-        .present
-        .other_than(used_by_client.as_slice())
-        .filter(|_| !has_queries)
-    {
+    if !has_queries && let Some((name, at)) = raw.present.other_than(used_by_client.as_slice()) {
         let message = format!("`{name}` applies only to queries, not to the built-in client");
         out.report(
             code::QUERY,
@@ -202,7 +202,8 @@ fn validate_init(
     scope: RequestScope<'_>,
     out: &mut Reporter<'_>,
 ) -> Vec<InitRequest> {
-    let variables = &(scope.variables.clone().with("first", &true.into())).with("last", &true.into());
+    let variables = scope.variables.clone().with("first", &true.into());
+    let variables = &variables.with("last", &true.into());
     let scope = RequestScope { variables, ..scope };
     let mut requests = Vec::new();
     for init in raw.init.iter().flat_map(|requests| &requests.value) {
@@ -241,22 +242,25 @@ fn validate_submission(
 /// Describes the first query that the in-cluster observer cannot send; `None` if it can send all.
 pub(crate) fn describe_query_needing_host(net: &CheckedNetwork) -> Option<String> {
     let variables = Variables::default().with("height", &1.into());
-    let mut polled = net.plan.network.queries().into_iter().flat_map(Queries::polled);
-    polled.find_map(|(name, Query { request, .. })| {
+    for (name, Query { request, .. }) in net.plan.network.queries()?.polled() {
         let variables = with_responses(&variables, request.response_names().chain([RESPONSE]));
         let transformed = variables.render(request.transform.as_deref().unwrap_or_default());
-        let reason = request
-            .sequence()
-            .find_map(|request| match RenderedRequest::new(request, &variables) {
-                _ if request.is_command() => Some("is a command"),
-                _ if request.tls.is_some() => Some("uses TLS"),
-                Ok(_) if transformed.is_ok() => None,
-                _ => Some("uses another template variable than `height`"),
-            })?;
-        Some(format!(
-            "the in-cluster observer cannot send the `{name}` query, which {reason}"
-        ))
-    })
+        for request in request.sequence() {
+            let reason = if request.is_command() {
+                "is a command"
+            } else if request.tls.is_some() {
+                "uses TLS"
+            } else if transformed.is_err() || RenderedRequest::new(request, &variables).is_err() {
+                "uses another template variable than `height`"
+            } else {
+                continue;
+            };
+            return Some(format!(
+                "the in-cluster observer cannot send the `{name}` query, which {reason}"
+            ));
+        }
+    }
+    None
 }
 
 /// Validates a query that must depend on the template variable `name`, of which `examples` are two values.
@@ -272,13 +276,7 @@ fn validate_lookup(
     let [one, other] = examples.map(|example| scope.variables.clone().with(name, &example));
     let variables = &one;
     let query = validate_query(net, keys, span, RequestScope { variables, ..scope }, out)?;
-    let render = |variables: &Variables| {
-        let variables = with_responses(variables, query.request.response_names());
-        (query.request.sequence())
-            .map(|request| RenderedRequest::new(request, &variables))
-            .collect::<Vec<_>>()
-    };
-    let rendered = render(&one);
+    let rendered = render_sequence(&query.request, &one);
     // A lookup may pick its value from a response that has all of them.
     let is_submission = ["tx", "validator"].contains(&name);
     let transform = query.request.transform.as_deref().unwrap_or_default();
@@ -286,13 +284,22 @@ fn validate_lookup(
         return Some(query);
     }
     // A template that reads the output of a job or another response may render as a placeholder.
-    if rendered == render(&other) && !format!("{rendered:?}").contains(PLACEHOLDER) {
+    if rendered == render_sequence(&query.request, &other) && !format!("{rendered:?}").contains(PLACEHOLDER) {
         let name = if name == "tx" { "tx.text" } else { name };
         let message = format!("this request does not depend on `{name}`");
         let help = format!("write `{{{{ {name} }}}}` in the path, the parameters, the body or the command");
         return out.reject(code::QUERY, span, message, "always the same request", help);
     }
     Some(query)
+}
+
+/// Renders `request` and the requests that precede it, with placeholders for their responses.
+fn render_sequence(request: &Request, variables: &Variables) -> Vec<Result<RenderedRequest, TemplateError>> {
+    let variables = with_responses(variables, request.response_names());
+    let requests = request.sequence();
+    requests
+        .map(|request| RenderedRequest::new(request, &variables))
+        .collect()
 }
 
 /// Validates a request and the pointer into its response. `span` is the span of the table that has the keys.
@@ -311,9 +318,11 @@ pub(crate) fn validate_query(
         out.report(code::QUERY, &pointer.key, message, "second pointer", help);
     }
     let pointer = validate_pointer(short.as_ref().or(keys.pointer.as_ref()), out);
-    let (mut with, mut variables) = (Vec::new(), scope.variables.clone());
+    let mut with = Vec::new();
+    let mut variables = scope.variables.clone();
     for (name, earlier) in keys.with.iter().flat_map(|with| &with.value.0) {
-        if let Some(text) = (earlier.request.iter().chain(&earlier.grpc)).find(|text| text.contains('#')) {
+        let mut targets = earlier.request.iter().chain(&earlier.grpc);
+        if let Some(text) = targets.find(|text| text.contains('#')) {
             let help = format!("select the value in the template, as in `{{{{ {name}.height }}}}`");
             let message = "a request in `with` cannot have a pointer";
             return out.reject(code::QUERY, &text.at, message, "no effect", help);
@@ -360,7 +369,7 @@ pub(crate) fn validate_request(
     if !request.is_command() {
         let usual = match (&request.operation, &keys.request) {
             (Operation::Grpc { .. }, _) => GRPC,
-            (_, Some(path)) if COSMOS_REST_PATHS.iter().any(|start| path.starts_with(start)) => "rest",
+            (_, Some(path)) => out.options.chains.port_of_path(path).unwrap_or(RPC),
             _ => RPC,
         };
         let has_usual_port = scope.layout.ports.iter().any(|port| port.name == usual);
@@ -390,8 +399,8 @@ pub(crate) fn validate_request(
         method, descriptors, ..
     } = &mut request.operation
     {
-        let has_file = |keys: &&TransportKeys| keys.proto.is_some() || keys.descriptor_set.is_some();
-        if let Some(keys) = [own].into_iter().chain(scope.defaults).find(has_file) {
+        let mut tables = [own].into_iter().chain(scope.defaults);
+        if let Some(keys) = tables.find(|keys| keys.proto.is_some() || keys.descriptor_set.is_some()) {
             let set = read_descriptors(keys, out)?;
             let body = Some(&rendered.body).filter(|body| !body.to_string().contains(PLACEHOLDER));
             let help = "use the names in the file that defines the service";
@@ -443,20 +452,18 @@ fn validate_operation(
     scope: RequestScope<'_>,
     out: &mut Reporter<'_>,
 ) -> Option<(Operation, Span)> {
-    let name = |text: &str| text.split('#').next().unwrap_or_default().to_owned();
-    let is_word = |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic() && c != '{');
     let (given, message, help) = match (&keys.request, &keys.grpc, &keys.command) {
         (Some(path), None, None) if path.starts_with('/') => {
             let given = path.at.clone();
-            let path = name(path);
+            let path = strip_pointer(path);
             let body = keys.body.value();
             return Some((Operation::Http { path, body }, given));
         }
-        (Some(method), None, None) if is_word(&name(method)) && !method.contains("://") => {
+        (Some(method), None, None) if is_word(&strip_pointer(method)) && !method.contains("://") => {
             let path = scope.inherit(&keys.transport, |keys| &keys.path);
             let operation = Operation::JsonRpc {
                 path: path.map_or_else(|| "/".into(), |path| path.value.clone()),
-                method: name(method),
+                method: strip_pointer(method),
                 params: keys.params.value().unwrap_or_else(|| json!([])),
             };
             return Some((operation, method.at.clone()));
@@ -466,9 +473,9 @@ fn validate_operation(
             format!("\"{text}\" is not an HTTP path or a JSON-RPC method"),
             "a path starts with `/` (\"/status\"), and a method is one word (\"getinfo\")",
         ),
-        (None, Some(method), None) if name(method).split('/').map(is_word).eq([true, true]) => {
+        (None, Some(method), None) if strip_pointer(method).split('/').map(is_word).eq([true, true]) => {
             let operation = Operation::Grpc {
-                method: name(method),
+                method: strip_pointer(method),
                 body: keys.body.value().unwrap_or_else(|| json!({})),
                 descriptors: None,
             };
@@ -509,6 +516,16 @@ fn validate_operation(
     out.reject(code::QUERY, given, message, "invalid request", help)
 }
 
+/// Returns the path or the method of a request, without its `#POINTER`.
+fn strip_pointer(text: &str) -> String {
+    text.split('#').next().unwrap_or_default().to_owned()
+}
+
+/// Returns whether `text` is one word, and not a template.
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic() && c != '{')
+}
+
 /// Reports each key of a request that has no meaning for its kind of operation.
 fn reject_unused_keys(keys: &RequestKeys, operation: &Operation, out: &mut Reporter<'_>) {
     let (kind, used) = match operation {
@@ -518,7 +535,8 @@ fn reject_unused_keys(keys: &RequestKeys, operation: &Operation, out: &mut Repor
         Operation::Command { .. } => ("a command", "component"),
     };
     for (name, at) in &keys.present.0 {
-        if !(used.split(", ").chain(["request", "grpc", "command"])).any(|used| used == name) {
+        let mut allowed = used.split(", ").chain(["request", "grpc", "command"]);
+        if !allowed.any(|key| key == name) {
             let message = format!("`{name}` cannot be used with {kind}");
             out.report(code::QUERY, at, message, "no effect", format!("{kind} takes: {used}"));
         }
@@ -554,7 +572,8 @@ pub(crate) fn validate_metric(
 /// Returns a PEM text without its private keys. A server's file often has one after the certificates, and the plan
 /// stores this text.
 fn remove_private_keys(pem: &str) -> String {
-    let (mut kept, mut is_in_key) = (String::new(), false);
+    let mut kept = String::new();
+    let mut is_in_key = false;
     for line in pem.split_inclusive('\n') {
         let is_key_marker = line.contains("PRIVATE KEY-----");
         if !is_in_key && !is_key_marker {
@@ -584,10 +603,10 @@ fn read_descriptors(keys: &TransportKeys, out: &mut Reporter<'_>) -> Option<Vec<
             .map_err(|error| format!("cannot read {name}: {error}")),
     };
     let help = "the path is relative to this file; imports are searched in its directory and those above it";
-    read.map_or_else(
-        |message| out.reject(code::QUERY, &file.at, message, "no gRPC definitions", help),
-        Some,
-    )
+    match read {
+        Ok(set) => Some(set),
+        Err(message) => out.reject(code::QUERY, &file.at, message, "no gRPC definitions", help),
+    }
 }
 
 /// Returns the text if it is a JSON pointer (empty, or starting with `/`), and otherwise reports it.
@@ -603,8 +622,11 @@ pub(super) fn validate_pointer(text: Option<&At<String>>, out: &mut Reporter<'_>
 
 /// Returns `variables` with a placeholder for each of the responses that have these `names`.
 fn with_responses<'n>(variables: &Variables, names: impl IntoIterator<Item = &'n str>) -> Variables {
-    let add = |variables: Variables, name| variables.with(name, &PLACEHOLDER.into());
-    names.into_iter().fold(variables.clone(), add)
+    let mut variables = variables.clone();
+    for name in names {
+        variables = variables.with(name, &PLACEHOLDER.into());
+    }
+    variables
 }
 
 /// Checks that the client or the queries can read the heights that the consensus model needs.
@@ -621,15 +643,15 @@ fn check_required_queries(
         let help = "add `client = \"cometbft\"` or \"ethereum\", or `queries.height = \"/status#/height\"`";
         out.report(code::QUERY, span, message, "missing `height` query", help);
     }
-    if let Some(client) = client.filter(|client| client.value == BuiltinClient::EthereumPos)
+    let beacon_client = client.filter(|client| client.value.reads_beacon_api());
+    if let Some(client) = beacon_client
         && !layout.ports.iter().any(|port| port.name == BEACON)
     {
         let message = "no component has a port named `beacon`";
         let help = "add the port of the Beacon API to the beacon node, for example `ports = { beacon = 5052 }`";
         out.report(code::DEFINITION, &client.at, message, "needs the Beacon API", help);
     }
-    let lacks_finalized = !raw.present.has("finalized")
-        && client.is_none_or(|client| matches!(client.value, BuiltinClient::Cometbft | BuiltinClient::Ethereum));
+    let lacks_finalized = !raw.present.has("finalized") && beacon_client.is_none();
     if lacks_finalized && net.plan.network.consensus.builds_without_quorum() {
         let message = "`consensus = \"gasper\"` requires the nodes' finalized height";
         let help = "add a `finalized` query to `[queries]`";

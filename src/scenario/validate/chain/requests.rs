@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use trialnet_chain::JobOutputs;
-use trialnet_chain::accounts::GENESIS_ALLOC;
 use trialnet_chain::variables::{NetworkVariables, placeholder_addresses};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::{Capability, RpcData};
-use trialnet_template::Templates;
 
 use super::operations::validate_operations;
 use super::query::{RequestScope, validate_metric, validate_queries, validate_query};
@@ -17,6 +15,7 @@ use super::setup::check_setup;
 use crate::diag::Span;
 use crate::raw::{self, OptionalKey as _};
 use crate::validate::needs::require_query;
+use crate::validate::network::overrides::accounts::has_balances;
 use crate::validate::network::versions::{check_combined_config, check_config, check_version};
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
@@ -68,13 +67,13 @@ pub(in crate::validate) fn check_definition(
         return Some(definition);
     }
     let queries = validate_queries(net, keys.client.as_ref(), keys.queries.as_ref(), span, scope, out)?;
-    let can_send = queries.can_send_tx()
-        || queries.signs_ethereum_txs() && Templates::of_definition(&definition).read(GENESIS_ALLOC);
+    let can_send = queries.can_send_tx() || queries.needs_signed_txs() && has_balances(net);
     if definition.blocks_need_txs
         && !can_send
         && let Some(span) = keys.empty_blocks.key_span()
     {
-        let message = "`empty_blocks = false` requires a `send_tx` query, or an Ethereum client and `genesis_alloc`";
+        let signing = out.key_hint(net.chain, "empty_blocks");
+        let message = format!("`empty_blocks = false` requires a `send_tx` query, or {signing}");
         let help = "add it to `[queries]`";
         out.report(code::QUERY, span, message, "needs transactions", help);
     }

@@ -63,7 +63,8 @@ impl Evidence {
             ..
         } = step;
         if !ctx.net.reads_evidence() {
-            let message = "trialnet can read evidence only from CometBFT's blocks";
+            let chain = out.chains_with(|chain| chain.info().commits_evidence).first_title();
+            let message = format!("trialnet can read evidence only from {chain}'s blocks");
             return out.reject_on_chain(span, message, "use `expect.rpc` or `expect.log` instead");
         }
         require_of_network(ctx.net, need::KEYS, "`expect.evidence`", span, out)?;

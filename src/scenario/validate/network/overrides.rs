@@ -8,6 +8,7 @@ use trialnet_chain::network::{NETWORK_ID, check_network_id};
 use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_accounts, import_genesis_template};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;
+use trialnet_model::plan::secrets::referenced_variables;
 use trialnet_model::{Capability, Node};
 use trialnet_template::{Templates, Variables};
 
@@ -34,7 +35,7 @@ pub(super) fn apply_genesis_settings(net: &mut CheckedNetwork, network: &raw::Ne
         }
         net.plan.network.overrides.chain_id = Some(id.value.clone());
     }
-    accounts::apply_accounts(net, chain, network.accounts.as_ref(), out);
+    accounts::apply_accounts(net, network.accounts.as_ref(), out);
     let Some(genesis) = &network.genesis else { return };
     let is_generic = chain.definition(&net.plan.network).genesis.is_some();
     if net.plan.network.definition.is_some() && !is_generic {
@@ -44,16 +45,22 @@ pub(super) fn apply_genesis_settings(net: &mut CheckedNetwork, network: &raw::Ne
     }
     let added = genesis.add.iter().flat_map(|add| &add.value.0);
     net.plan.network.overrides.added_genesis_fields = added.map(|(path, _)| path.value.clone()).collect();
-    let fields = merge_genesis_fields(genesis, out).map(|all| apply_genesis_fields(net, chain, &all, is_generic, out));
+    let mut config = None;
+    if let Some(fields) = merge_genesis_fields(genesis, out) {
+        config = apply_genesis_fields(net, chain, &fields, is_generic, out);
+    }
     if let Some(from) = &genesis.from {
         import_genesis(net, chain, from, is_generic, out);
     }
-    check_combined_config(net, fields.flatten().as_ref(), &[[].into()], out);
+    check_combined_config(net, config.as_ref(), &[[].into()], out);
 }
 
 /// Returns whether the scenario has a chain definition, and a template of it reads the variable `name`.
 fn uses_variable(net: &CheckedNetwork, name: &str) -> bool {
-    (net.plan.network.definition.as_ref()).is_some_and(|definition| Templates::of_definition(definition).read(name))
+    let Some(definition) = &net.plan.network.definition else {
+        return false;
+    };
+    Templates::of_definition(definition).read(name)
 }
 
 /// Rejects a key that a chain definition would ignore, because no template of it reads the variable `name`.
@@ -67,7 +74,8 @@ fn require_variable<T>(net: &CheckedNetwork, name: &str, key: &At<T>, out: &mut 
 
 /// Returns the entries of `genesis.set` and `genesis.add` in one table; `None` if neither is given.
 fn merge_genesis_fields(genesis: &raw::Genesis, out: &mut Reporter<'_>) -> Option<At<Config>> {
-    let (mut fields, mut paths) = (Vec::new(), BTreeSet::new());
+    let mut fields = Vec::new();
+    let mut paths = BTreeSet::new();
     for (path, value) in genesis.set.iter().chain(&genesis.add).flat_map(|table| &table.value.0) {
         if paths.insert(&path.value) {
             fields.push((path.clone(), value.clone()));
@@ -102,17 +110,15 @@ fn apply_genesis_fields(
         };
         let key = chain.configuration().genesis_key(path);
         if is_generic {
-            (net.plan.network.overrides.genesis_fields).insert(path.value.clone(), value.value.clone());
+            let fields = &mut net.plan.network.overrides.genesis_fields;
+            fields.insert(path.value.clone(), value.value.clone());
         } else if net.plan.network.config.contains_key(&key) {
             let message = format!("`config` also sets this field, as `{key}`");
             out.report(code::GENESIS, &path.at, message, "set twice", "remove one of them");
         } else {
             if rendered != value.value {
-                net.plan
-                    .network
-                    .overrides
-                    .config_templates
-                    .insert(key.clone(), value.value.clone());
+                let templates = &mut net.plan.network.overrides.config_templates;
+                templates.insert(key.clone(), value.value.clone());
             }
             keys.push((path.with(key), value.with(rendered)));
         }
@@ -140,7 +146,8 @@ fn import_genesis(
         chain.configuration().import_genesis(&path, network)
     };
     if let Err(reason) = imported {
-        (network.overrides.genesis_file, network.overrides.genesis_source) = (None, None);
+        network.overrides.genesis_file = None;
+        network.overrides.genesis_source = None;
         report_genesis_file(from, &reason, out);
     }
 }
@@ -164,13 +171,15 @@ pub(super) fn apply_process_overrides(
     for (name, version) in versions.into_iter().flat_map(|versions| &versions.0) {
         // An upgrade can move any node to the version.
         let settings = validate_process_settings(net, &version.process, |_| true, out);
-        let settings = (settings != ProcessSettings::default()).then(|| (name.value.clone(), settings));
-        net.plan.network.overrides.versions.extend(settings);
+        if settings != ProcessSettings::default() {
+            net.plan.network.overrides.versions.insert(name.value.clone(), settings);
+        }
     }
     for (name, group) in network.groups.iter().flat_map(|groups| &groups.0) {
         let settings = validate_process_settings(net, &group.process, |node| node.group == name.value, out);
-        let settings = (settings != ProcessSettings::default()).then(|| (name.value.clone(), settings));
-        net.plan.network.overrides.groups.extend(settings);
+        if settings != ProcessSettings::default() {
+            net.plan.network.overrides.groups.insert(name.value.clone(), settings);
+        }
     }
     if let Some(genesis) = &network.genesis {
         check_defined_genesis(net, genesis, out);
@@ -222,11 +231,9 @@ fn validate_process_settings(
         return ProcessSettings::default();
     }
     for (name, value) in keys.env.iter().flat_map(|env| &env.0) {
-        let has_user_spec = |node: &Node| applies(node) && !net.plan.node_has(&node.name, Capability::KnownSpec);
-        if trialnet_model::plan::secrets::referenced_variables(value)
-            .next()
-            .is_some()
-            && net.plan.network.nodes.iter().any(has_user_spec)
+        let mut nodes = net.plan.network.nodes.iter();
+        if referenced_variables(value).next().is_some()
+            && nodes.any(|node| applies(node) && !net.plan.node_has(&node.name, Capability::KnownSpec))
         {
             let message = "a secret cannot be passed to pods that your own manifests create";
             let help = "refer to a Secret in the manifests, and set this variable only on the other groups";
@@ -237,9 +244,10 @@ fn validate_process_settings(
             out.report(code::BAD_NAME, &name.at, message, "invalid name", "remove the `=`");
         }
     }
-    let checked = match copies_files(keys.files.as_ref(), out) {
-        true => net.variables_where(applies),
-        false => net.node_variables(applies),
+    let checked = if copies_files(keys.files.as_ref(), out) {
+        net.variables_where(applies)
+    } else {
+        net.node_variables(applies)
     };
     for variables in checked {
         check_env(keys.env.as_ref(), &variables, out);

@@ -55,7 +55,7 @@ fn signed_validator(net: &CheckedNetwork, group: &raw::Group, out: &mut Reporter
     } else if !has_own_setup && !has_signer_port {
         (
             format!("these nodes have no remote signer, so they cannot use the key of `{validator}`"),
-            "on CometBFT and the Cosmos SDK, add `config = { priv_validator_laddr = true }` and a signer service",
+            out.key_hint(net.chain, "signs_for"),
         )
     } else {
         return Some(validator.value.clone());
@@ -68,7 +68,9 @@ pub(crate) fn check_shared_keys_stay(net: &CheckedNetwork, groups: &At<Named<raw
     for (name, group) in &groups.0 {
         let Some(validator) = &group.signs_for else { continue };
         let members = net.names(&net.nodes_where(|node| node.group == name.value));
-        let promotions = (net.plan.power_changes())
+        let promotions = net
+            .plan
+            .power_changes()
             .filter(|(_, node, _)| members.contains(node))
             .map(|(step, ..)| step.index);
         let moves = net.plan.upgrades().filter_map(|(step, upgrade)| {

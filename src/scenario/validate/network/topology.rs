@@ -36,9 +36,11 @@ pub(super) fn apply_topology(
             defaults = &defaults - &members;
         }
         if let Some(topology) = &group.topology {
-            let closing = members.first().filter(|_| topology.value == Topology::Ring);
-            let successors = members.iter().skip(1).chain(closing);
-            pairs.extend(members.iter().copied().zip(successors.copied()));
+            let mut path: Vec<usize> = members.iter().copied().collect();
+            if topology.value == Topology::Ring {
+                path.extend(members.first());
+            }
+            pairs.extend(path.windows(2).map(|pair| (pair[0], pair[1])));
             keys.push(&topology.key);
         }
         // With an empty list, only other groups name the group's peers.
@@ -47,10 +49,15 @@ pub(super) fn apply_topology(
             valid &= peers.is_some();
             pairs.extend(combine(&members, &peers.unwrap_or_default()));
         }
-        valid &= (group.seeds.iter()).all(|seeds| add_seeds(net, chain, &members, seeds, out).is_some());
+        if let Some(seeds) = &group.seeds {
+            valid &= add_seeds(net, chain, &members, seeds, out).is_some();
+        }
         keys.extend(group.peers.iter().chain(&group.seeds).map(|list| &list.key));
     }
-    let key = *keys.first().filter(|_| valid)?;
+    if !valid {
+        return None;
+    }
+    let key = *keys.first()?;
     if net.plan.network.links.is_empty() {
         let message = "the nodes cannot have peers: there is only one, or the chain has no peer port";
         let help = "remove `peers`, `topology` and `seeds`";
@@ -68,8 +75,9 @@ fn add_seeds(
     out: &mut Reporter<'_>,
 ) -> Option<()> {
     let Some(exchange) = chain.info().peer_exchange_key else {
-        let help = "remove `seeds`; seed nodes are available on CometBFT and Cosmos SDK chains";
-        return out.reject_on_chain(&selectors.key, "this chain does not support seed nodes", help);
+        let chains = out.chains_with(|chain| chain.info().peer_exchange_key.is_some());
+        let help = format!("remove `seeds`; seed nodes are available on {} chains", chains.titles());
+        return out.reject_on_chain(&selectors.key, "this chain does not support seed nodes", &help);
     };
     let seeds = select_in_network(net, selectors, Selectable::NODES, out)?;
     let off = false.into();
@@ -103,23 +111,19 @@ fn require_routes(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> 
         }
     }
     let members = net.nodes_where(|node| node.power > 0 && model.consensus == ConsensusModel::Raft);
-    let is_missing = |pair: &(usize, usize)| pair.0 < pair.1 && !model.links.contains(pair);
-    if let Some(pair) = combine(&members, &members).into_iter().find(is_missing) {
-        let message = format!("Raft members are not peers: {}", net.list(&[pair.0, pair.1].into()));
-        let help = "Raft members do not relay messages, so each must be a peer of all others";
-        return out.reject(code::TOPOLOGY, span, message, "not a full mesh", help);
+    for (one, other) in combine(&members, &members) {
+        if one < other && !model.links.contains(&(one, other)) {
+            let message = format!("Raft members are not peers: {}", net.list(&[one, other].into()));
+            let help = "Raft members do not relay messages, so each must be a peer of all others";
+            return out.reject(code::TOPOLOGY, span, message, "not a full mesh", help);
+        }
     }
     Some(())
 }
 
 /// Sets the network's links: the chain's default topology among `defaults`, and links for the `pairs` and seed nodes.
 fn link_nodes(network: &mut Network, chain: &dyn Chain, defaults: &Nodes, mut pairs: Pairs) {
-    let default_links = |among: &Nodes| {
-        let (indices, nodes): (Vec<usize>, Vec<Node>) = among.iter().map(|i| (*i, network.nodes[*i].clone())).unzip();
-        let links = chain.topology(&nodes).into_iter();
-        links.map(|(from, to)| (indices[from], indices[to])).collect::<Pairs>()
-    };
-    let mut links = default_links(defaults);
+    let mut links = default_links(network, chain, defaults);
     for &(node, seed) in &network.discovery.seeds {
         let own = links.iter().filter(|(from, to)| *from == node || *to == node);
         network.discovery.links.extend(own.clone());
@@ -127,8 +131,18 @@ fn link_nodes(network: &mut Network, chain: &dyn Chain, defaults: &Nodes, mut pa
         pairs.extend(own.map(|(from, _)| (*from, seed)).chain([(node, seed)]));
     }
     // The chain decides which of two peers dials the other.
-    links.extend(pairs.iter().flat_map(|(a, b)| default_links(&[*a, *b].into())));
+    for (one, other) in pairs {
+        links.extend(default_links(network, chain, &[one, other].into()));
+    }
     network.links = links.into_iter().collect();
+}
+
+/// Returns the links of the chain's default topology `among` some of the network's nodes.
+fn default_links(network: &Network, chain: &dyn Chain, among: &Nodes) -> Pairs {
+    let indices: Vec<usize> = among.iter().copied().collect();
+    let nodes: Vec<Node> = among.iter().map(|index| network.nodes[*index].clone()).collect();
+    let links = chain.topology(&nodes).into_iter();
+    links.map(|(from, to)| (indices[from], indices[to])).collect()
 }
 
 /// Pairs each of `nodes` with each of `others` except itself.

@@ -2,7 +2,6 @@
 
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::definition::Definition;
 use trialnet_model::plan::inputs::{GeneratedTx, Generation, OperationKind};
 
 use super::context::StepContext;
@@ -22,9 +21,11 @@ pub(crate) fn is_generated(load: &raw::SteadyLoad) -> bool {
 
 /// Returns whether trialnet can generate inputs of this `kind` for the network's chain.
 pub(crate) fn can_generate(net: &CheckedNetwork, kind: OperationKind) -> bool {
-    let has_operations = |definition: &Definition| definition.operations_of(kind).next().is_some();
-    net.chain.is_none_or(|chain| chain.capabilities().inputs.is_some())
-        || net.plan.network.stored_definition().is_some_and(has_operations)
+    if net.chain.is_none_or(|chain| chain.capabilities().inputs.is_some()) {
+        return true;
+    }
+    let definition = net.plan.network.stored_definition();
+    definition.is_some_and(|definition| definition.operations_of(kind).next().is_some())
 }
 
 /// Validates the keys of a load for which [`is_generated`] holds. `key` is the span of the load's key.
@@ -35,9 +36,11 @@ pub(super) fn validate_generation(
     out: &mut Reporter<'_>,
 ) -> Option<Generation> {
     require_of_network(ctx.net, need::INPUTS, "a generated load", key, out)?;
-    let is_ramp = |rate: &&At<raw::Rate>| matches!(rate.value, raw::Rate::Ramp(_));
     let checked = load.checked.as_ref().filter(|checked| checked.value);
-    let ramp = load.rate.as_ref().filter(is_ramp);
+    let ramp = load
+        .rate
+        .as_ref()
+        .filter(|rate| matches!(rate.value, raw::Rate::Ramp(_)));
     if let Some(span) = load
         .size
         .key_span()
@@ -56,21 +59,21 @@ pub(super) fn validate_generation(
         return Some(Generation::Random);
     };
     if ctx.net.chain?.capabilities().inputs.is_none() {
-        let help = "use `generate = true` with the same seed";
-        return out.reject_on_chain(
-            &replay.key,
-            "only the messages of a Cosmos SDK chain can be replayed",
-            help,
-        );
+        let chains = out.chains_with(|chain| chain.capabilities().inputs.is_some());
+        let message = format!("only the messages of a {} chain can be replayed", chains.first_title());
+        return out.reject_on_chain(&replay.key, message, "use `generate = true` with the same seed");
     }
-    let parse = |tx: &At<serde_json::Value>| match serde_json::from_value::<GeneratedTx>(tx.value.clone()) {
-        Ok(tx) => Some(tx),
-        Err(error) => {
-            let help = "copy the `tx` of a `sent` record in `records.jsonl`";
-            out.reject(code::TX, &tx.at, error.to_string(), "not a generated transaction", help)
+    let mut txs = Vec::new();
+    for tx in replay.iter() {
+        match serde_json::from_value::<GeneratedTx>(tx.value.clone()) {
+            Ok(tx) => txs.push(tx),
+            Err(error) => {
+                let help = "copy the `tx` of a `sent` record in `records.jsonl`";
+                return out.reject(code::TX, &tx.at, error.to_string(), "not a generated transaction", help);
+            }
         }
-    };
-    replay.iter().map(parse).collect::<Option<_>>().map(Generation::Replay)
+    }
+    Some(Generation::Replay(txs))
 }
 
 /// Returns the kind of the definition's operation with this `name`.
@@ -80,9 +83,10 @@ pub(super) fn find_operation(net: &CheckedNetwork, name: &At<String>, out: &mut 
     if let Some(operation) = operations.get(name.as_str()) {
         return Some(operation.kind);
     }
-    let help = match operations.is_empty() {
-        true => "add `[operations.NAME]` to the chain's definition".to_owned(),
-        false => did_you_mean(name, operations.keys().map(String::as_str)),
+    let help = if operations.is_empty() {
+        "add `[operations.NAME]` to the chain's definition".to_owned()
+    } else {
+        did_you_mean(name, operations.keys().map(String::as_str))
     };
     let message = format!("the chain has no operation `{name}`");
     out.reject(code::UNKNOWN_VALUE, &name.at, message, "unknown operation", help)

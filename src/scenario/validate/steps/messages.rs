@@ -29,13 +29,13 @@ pub(super) fn validate_messages(ctx: &StepContext<'_>, message: &At<Value>, out:
         return out.reject(code::TX, &message.at, text, "in this message", help);
     }
     let is_complete = !rendered.as_str().is_some_and(|text| text.contains(PLACEHOLDER));
-    if let Some(reason) = parse_messages(rendered).err().filter(|_| is_complete) {
-        let help = "write `message = { \"@type\" = \"/cosmos.bank.v1beta1.MsgSend\", … }`";
+    if is_complete && let Err(reason) = parse_messages(rendered) {
+        let help = out.key_hint(ctx.net.chain, "tx.message");
         return out.reject(code::TX, &message.at, reason, "invalid message", help);
     }
     let mut pending = vec![&message.value];
     while let Some(part) = pending.pop() {
-        check_file(part, message, out)?;
+        check_file(ctx, part, message, out)?;
         match part {
             Value::Object(table) => pending.extend(table.values()),
             Value::Array(list) => pending.extend(list),
@@ -46,7 +46,7 @@ pub(super) fn validate_messages(ctx: &StepContext<'_>, message: &At<Value>, out:
 }
 
 /// Checks the file that a `part` of `message` includes, if any.
-fn check_file(part: &Value, message: &At<Value>, out: &mut Reporter<'_>) -> Option<()> {
+fn check_file(ctx: &StepContext<'_>, part: &Value, message: &At<Value>, out: &mut Reporter<'_>) -> Option<()> {
     let Some(path) = Messages::file_of(part) else {
         // Any other table may be a field of a contract's own message.
         if let Some(name) = part["file"].as_str()
@@ -68,7 +68,7 @@ fn check_file(part: &Value, message: &At<Value>, out: &mut Reporter<'_>) -> Opti
         Ok(file) if file.len() <= Messages::MAX_FILE => return Some(()),
         Ok(_) => (
             format!("it is larger than {}", format_size(Messages::MAX_FILE)),
-            "compress a contract with `gzip`; CosmWasm takes that too",
+            out.key_hint(ctx.net.chain, "tx.message.file"),
         ),
         Err(error) => (error.to_string(), "a relative path starts at the scenario's directory"),
     };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use trialnet_chain::Governance;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::governance::{Propose, Vote};
 use trialnet_model::{Action, NodeName};
@@ -12,8 +13,10 @@ use super::messages::validate_messages;
 use super::select::select_recipients;
 use super::timeline::Timeline;
 use super::tx::{require_transactions, validate_fails};
+use crate::diag::Span;
 use crate::raw::{At, Named, OptionalKey as _, keywords, tables};
 use crate::step_type::{OnFailure, StepTraits, register_step};
+use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
 
@@ -59,22 +62,18 @@ propose.params.staking.max_validators = 150
     ],
 }
 
-const EXAMPLE: &str = "write `propose.params.staking.max_validators = 150`";
-
 fn validate_propose(
     ctx: &StepContext<'_>,
     timeline: &Timeline,
     raw: &At<ProposeTable>,
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
-    let Some(governance) = ctx.net.chain?.capabilities().governance else {
-        let help = "remove this step; it only applies to Cosmos SDK chains";
-        return out.reject_on_chain(&ctx.key, "this chain has no governance", help);
-    };
+    let governance = require_governance(ctx.net, &ctx.key, "this step", "this chain has no governance", out)?;
     require_transactions(ctx.net, &ctx.key, out)?;
     if !raw.present.has_any(&["params", "message"]) && !ctx.has_parse_error {
         let message = "`propose` requires `params` or `message`";
-        return out.reject(code::MISSING_KEY, &ctx.key, message, "proposes nothing", EXAMPLE);
+        let help = out.key_hint(ctx.net.chain, "propose.params");
+        return out.reject(code::MISSING_KEY, &ctx.key, message, "proposes nothing", help);
     }
     let params = raw.params.as_ref().map(|params| validate_params(ctx, params, out));
     let message = raw.message.as_ref().map(|message| validate_messages(ctx, message, out));
@@ -97,21 +96,35 @@ fn validate_propose(
     }))
 }
 
+/// Returns the chain's governance. If it has none, reports `message`, and advises to remove `subject`.
+pub(super) fn require_governance(
+    net: &CheckedNetwork,
+    span: &Span,
+    subject: &str,
+    message: &str,
+    out: &mut Reporter<'_>,
+) -> Option<&'static dyn Governance> {
+    if let Some(governance) = net.chain?.capabilities().governance {
+        return Some(governance);
+    }
+    let chains = out.chains_with(|chain| chain.capabilities().governance.is_some());
+    let help = format!("remove {subject}; it only applies to {} chains", chains.titles());
+    out.reject_on_chain(span, message, &help)
+}
+
 /// Checks that `params` has a table for each module. Only the running chain knows their names.
 fn validate_params(ctx: &StepContext<'_>, params: &At<Value>, out: &mut Reporter<'_>) -> Option<Value> {
-    let has_entries = |value: &Value| value.as_object().is_some_and(|table| !table.is_empty());
     if !has_entries(params) || !params.as_object()?.values().all(has_entries) {
         let message = "`params` must name a module, and the parameters of it to change";
-        return out.reject(
-            code::WRONG_TYPE,
-            &params.at,
-            message,
-            "not `MODULE.NAME = VALUE`",
-            EXAMPLE,
-        );
+        let help = out.key_hint(ctx.net.chain, "propose.params");
+        return out.reject(code::WRONG_TYPE, &params.at, message, "not `MODULE.NAME = VALUE`", help);
     }
     check_template(&params.at, ctx.step_variables(None)?.render_json(params), out)?;
     Some(params.value.clone())
+}
+
+fn has_entries(value: &Value) -> bool {
+    value.as_object().is_some_and(|table| !table.is_empty())
 }
 
 /// Returns the vote of each node that `votes` names. A node's own entry overrides that of its group.

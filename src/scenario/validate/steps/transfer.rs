@@ -7,6 +7,7 @@ use trialnet_model::{Ms, TxBody};
 use crate::raw::{At, tables};
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
+use crate::validate::steps::messages::require_key;
 
 tables! {
     /// A transfer over the first open IBC channel to another network.
@@ -28,38 +29,27 @@ pub(crate) fn validate_transfer(
     out: &mut Reporter<'_>,
 ) -> Option<TxBody> {
     let networks = &ctx.net.networks;
-    let others = networks
-        .all
-        .iter()
-        .filter(|other| other.name != networks.own && other.has_ibc);
-    let receivers: Vec<_> = others
-        .flat_map(|other| other.accounts.iter().map(|account| format!("{}/{account}", other.name)))
-        .collect();
+    let mut receivers = Vec::new();
+    for other in &networks.all {
+        if other.name != networks.own && other.has_ibc {
+            receivers.extend(other.accounts.iter().map(|account| format!("{}/{account}", other.name)));
+        }
+    }
     if ctx.net.chain?.capabilities().ibc.is_none() || receivers.is_empty() {
-        let help = "declare two Cosmos SDK networks with `accounts`, and a service with `extends = \"hermes\"`";
+        let help = out.key_hint(ctx.net.chain, "tx.transfer");
         return out.reject_on_chain(&raw.key, "a transfer needs two networks that support IBC", help);
     }
-    crate::validate::steps::messages::require_key(ctx, raw.from.as_ref()?, out)?;
+    require_key(ctx, raw.from.as_ref()?, out)?;
     let senders = ctx.plan.network.overrides.accounts.keys();
     let from = out.find_name(code::TX, "account", raw.from.as_ref()?, senders.map(String::as_str));
-    let to = out.find_name(
-        code::TX,
-        "account",
-        raw.to.as_ref()?,
-        receivers.iter().map(String::as_str),
-    );
+    let receivers = receivers.iter().map(String::as_str);
+    let to = out.find_name(code::TX, "account", raw.to.as_ref()?, receivers);
     let timeout = out.duration_or(&raw.timeout, Ms::secs(1)..=Ms::secs(86_400), Ms::secs(3600));
     let tokens = raw.amount.as_ref()?;
-    let (amount, denom) = tokens.split_at(tokens.find(|char: char| char.is_ascii_alphabetic()).unwrap_or(0));
-    let (Ok(amount @ 1..), false) = (amount.parse::<u128>(), denom.contains([',', ' '])) else {
-        let help = "write a positive number and one denomination, such as \"100stake\"";
-        return out.reject(
-            code::TX,
-            &tokens.at,
-            format!("invalid amount \"{tokens}\""),
-            "invalid amount",
-            help,
-        );
+    let Some((amount, denom)) = parse_tokens(tokens) else {
+        let message = format!("invalid amount \"{tokens}\"");
+        let help = out.key_hint(ctx.net.chain, "tx.transfer.amount");
+        return out.reject(code::TX, &tokens.at, message, "invalid amount", help);
     };
     let (network, to) = to.as_ref()?.split_once('/')?;
     Some(TxBody::Transfer(Transfer {
@@ -70,4 +60,14 @@ pub(crate) fn validate_transfer(
         denom: denom.to_owned(),
         timeout: timeout?,
     }))
+}
+
+/// Splits a text such as `100coin` into a positive number and one denomination.
+fn parse_tokens(text: &str) -> Option<(u128, &str)> {
+    let (number, denom) = text.split_at(text.find(|char: char| char.is_ascii_alphabetic())?);
+    let amount: u128 = number.parse().ok()?;
+    if amount == 0 || denom.contains([',', ' ']) {
+        return None;
+    }
+    Some((amount, denom))
 }

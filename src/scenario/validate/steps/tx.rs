@@ -1,12 +1,11 @@
 //! The `tx` step.
 
-use trialnet_chain::accounts::GENESIS_ALLOC;
-use trialnet_chain::network::NETWORK_ID;
+use trialnet_chain::ConfigProblem;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
-use trialnet_model::{Action, Call, Condition, Messages, Step, Tx, TxBody};
-use trialnet_template::{PLACEHOLDER, Templates};
+use trialnet_model::{Action, Call, Condition, Messages, Tx, TxBody};
+use trialnet_template::PLACEHOLDER;
 
 use super::context::StepContext;
 use super::membership::jail::require_not_jailed;
@@ -14,7 +13,7 @@ use super::messages::{require_key, validate_messages};
 use super::references::{RefKind, resolve_ref};
 use super::select::{resolve_node, select_recipient};
 use super::timeline::Timeline;
-use super::transfer::TransferTable;
+use super::transfer::{TransferTable, validate_transfer};
 use crate::diag::{Span, nearest};
 use crate::raw::{At, OptionalKey as _, PresentKeys, tables};
 use crate::step_type::{OnFailure, StepTraits, register_step};
@@ -139,33 +138,12 @@ fn validate_tx(
     out: &mut Reporter<'_>,
 ) -> Option<Action> {
     require_transactions(ctx.net, &ctx.key, out)?;
-    let input = tx.input.as_ref();
-    check_call_input(input, &tx.present, out)?;
-    let body = match tx
+    check_call_input(tx.input.as_ref(), &tx.present, out)?;
+    let bodies = tx
         .present
-        .among(&["value", "amount", "power", "code", "call", "message", "transfer"])
-        .as_slice()
-    {
-        [("value", _)] => tx
-            .value
-            .value
-            .as_ref()
-            .and_then(|value| validate_tx_value(ctx.net, value, out)),
-        [("amount", _)] => validate_payment(ctx, tx, out),
-        [("power", _)] => tx
-            .power
-            .as_ref()
-            .and_then(|power| validate_tx_power(ctx.net, timeline, power, out)),
-        [("code", _)] => tx.code.as_ref().and_then(|code| validate_tx_code(ctx.net, code, out)),
-        [("message", _)] => tx
-            .message
-            .as_ref()
-            .and_then(|message| validate_tx_messages(ctx, message, tx.from.as_ref(), out)),
-        [("transfer", _)] => tx
-            .transfer
-            .as_ref()
-            .and_then(|transfer| super::transfer::validate_transfer(ctx, transfer, out)),
-        [_] => (tx.call.as_ref()).and_then(|call| validate_contract_call(ctx, call, input, out).map(TxBody::Call)),
+        .among(&["value", "amount", "power", "code", "call", "message", "transfer"]);
+    let body = match bodies.as_slice() {
+        [(key, _)] => validate_body(ctx, timeline, tx, key, out),
         // An unknown key has been reported, and may be meant as the body.
         [] if ctx.has_parse_error => return None,
         several => {
@@ -179,7 +157,9 @@ fn validate_tx(
         }
     };
     check_signer(ctx, tx, out)?;
-    if let Some(to) = tx.to.as_ref().filter(|_| !tx.present.has("amount")) {
+    if let Some(to) = &tx.to
+        && !tx.present.has("amount")
+    {
         let help = "add `amount`, or remove `to`";
         return out.reject(code::TX, &to.key, "`to` requires `amount`", "no effect", help);
     }
@@ -189,25 +169,54 @@ fn validate_tx(
     };
     let node = select_recipient(ctx, timeline, tx.node.as_ref(), out)?;
     Some(Action::Tx(Tx {
-        from: tx.from.value().filter(|_| !tx.present.has("message")),
+        // A body with messages names its own signer.
+        from: if tx.present.has("message") {
+            None
+        } else {
+            tx.from.value()
+        },
         fails,
         ..Tx::new(&ctx.id, body?, ctx.net.name(node))
     }))
 }
 
+/// Validates the `key` of `tx` that says what the transaction does.
+fn validate_body(
+    ctx: &StepContext<'_>,
+    timeline: &mut Timeline,
+    tx: &TxTable,
+    key: &str,
+    out: &mut Reporter<'_>,
+) -> Option<TxBody> {
+    match key {
+        "value" => validate_tx_value(ctx.net, tx.value.as_ref()?, out),
+        "amount" => validate_payment(ctx, tx, out),
+        "power" => validate_tx_power(ctx.net, timeline, tx.power.as_ref()?, out),
+        "code" => validate_tx_code(ctx.net, tx.code.as_ref()?, out),
+        "message" => validate_tx_messages(ctx, tx.message.as_ref()?, tx.from.as_ref(), out),
+        "transfer" => validate_transfer(ctx, tx.transfer.as_ref()?, out),
+        _ => validate_contract_call(ctx, tx.call.as_ref()?, tx.input.as_ref(), out).map(TxBody::Call),
+    }
+}
+
+/// Returns whether `text` is a `key=value` that a key-value application stores as it is.
+fn is_key_value(text: &str) -> bool {
+    let Some((key, value)) = text.split_once('=') else {
+        return false;
+    };
+    for part in [key, value] {
+        if part.is_empty() || part.len() > 1000 || part.contains(['=', ':', '"', '\\']) {
+            return false;
+        }
+    }
+    // The key `val` changes the validator set.
+    key != "val" && text.chars().all(|letter| letter.is_ascii_graphic())
+}
+
 fn validate_tx_value(net: &CheckedNetwork, value: &At<String>, out: &mut Reporter<'_>) -> Option<TxBody> {
-    let fits = value.split_once('=').is_some_and(|(key, rest)| {
-        let plain = |text: &str| !text.is_empty() && text.len() <= 1000 && !text.contains(['=', ':', '"', '\\']);
-        plain(key) && plain(rest) && key != "val" && value.chars().all(|letter| letter.is_ascii_graphic())
-    });
     // A `send_tx` query builds the transaction from any text.
-    if fits
-        || net
-            .plan
-            .network
-            .queries()
-            .is_some_and(|queries| queries.send_tx.is_some())
-    {
+    let queries = net.plan.network.queries();
+    if is_key_value(value) || queries.is_some_and(|queries| queries.send_tx.is_some()) {
         return Some(TxBody::Raw(value.value.clone()));
     }
     let message = format!("invalid transaction \"{value}\"");
@@ -226,7 +235,8 @@ fn validate_tx_messages(
     let template = validate_messages(ctx, message, out)?;
     let Some(from) = from else {
         let text = "`from` must name the account that signs";
-        let help = "declare `accounts.alice = \"1000000stake\"` in `[network]`, and set `from = \"alice\"`";
+        let balance = out.key_hint(ctx.net.chain, "accounts");
+        let help = format!("declare `accounts.alice = \"{balance}\"` in `[network]`, and set `from = \"alice\"`");
         return out.reject(code::TX, &message.key, text, "needs `from`", help);
     };
     let from = from.value.clone();
@@ -236,7 +246,7 @@ fn validate_tx_messages(
 /// Validates `tx.amount` and `tx.to`.
 fn validate_payment(ctx: &StepContext<'_>, tx: &TxTable, out: &mut Reporter<'_>) -> Option<TxBody> {
     let amount = tx.amount.as_ref()?;
-    if !has_balances(ctx.net) || !ctx.plan.network.queries().is_none_or(Queries::signs_ethereum_txs) {
+    if !has_balances(ctx.net) || !ctx.plan.network.queries().is_none_or(Queries::needs_signed_txs) {
         return out.reject_on_chain(&amount.key, "this chain has no account balances", "send a `value`");
     }
     check_amount(ctx.net, "amount", amount, out)?;
@@ -277,11 +287,7 @@ fn check_signer(ctx: &StepContext<'_>, tx: &TxTable, out: &mut Reporter<'_>) -> 
         return out.reject(code::TX, &from.key, message, "no effect", "remove `from`");
     }
     if account_names(ctx).all(|name| name != from.value) {
-        let balance = if ctx.net.chain?.capabilities().messages.is_some() {
-            "1000000stake"
-        } else {
-            "10ether"
-        };
+        let balance = out.key_hint(Some(ctx.net.chain?), "accounts");
         let help = format!("declare `accounts.{from} = \"{balance}\"` in `[network]`, or name a node");
         let message = "`from` must name the account that signs";
         return out.reject(code::TX, &from.at, message, "no such account", help);
@@ -364,10 +370,11 @@ fn validate_tx_power(
 
 /// Validates `tx.code`, the bytecode of a contract to deploy.
 fn validate_tx_code(net: &CheckedNetwork, code: &At<String>, out: &mut Reporter<'_>) -> Option<TxBody> {
-    if net.chain?.capabilities().messages.is_some() && !code.starts_with("0x") {
-        let message = "`code` is the bytecode of an Ethereum contract, in hex";
-        let help = "store a CosmWasm contract with `tx = { from = \"validator-0\", message = { \"@type\" = \
-                    \"/cosmwasm.wasm.v1.MsgStoreCode\", wasm_byte_code.file = \"./contract.wasm\" } }`";
+    if !code.starts_with("0x")
+        && let Some(transactions) = net.chain?.capabilities().transactions
+        && let Some(ConfigProblem { message, help, .. }) = transactions.explain_code()
+    {
+        let help = help.unwrap_or_default();
         return out.reject(code::TX, &code.at, message, "does not start with `0x`", help);
     }
     require_contracts(net, code, out)?;
@@ -397,8 +404,9 @@ pub(super) fn validate_contract_call(
         return out.reject(code::TX, &call.at, message, "not a contract", help);
     }
     let condition = Condition::Tx { of: call.value.clone() };
-    let awaited = |step: &Step| matches!(&step.action, Action::Expect(expect) if expect.condition == condition);
-    if named.is_some() && !ctx.plan.steps.iter().any(awaited) {
+    let mut steps = ctx.plan.steps.iter();
+    let is_awaited = steps.any(|step| matches!(&step.action, Action::Expect(expect) if expect.condition == condition));
+    if named.is_some() && !is_awaited {
         let message = format!("no step waits for contract `{call}` to be deployed");
         let help = format!(
             "a call to an address without code always succeeds; add `expect.tx = {{ of = \"{call}\" }}` before \
@@ -418,39 +426,37 @@ pub(super) fn validate_contract_call(
 
 /// Reports an `input` without a `call`. `keys` are the keys of the enclosing table.
 pub(super) fn check_call_input(input: Option<&At<String>>, keys: &PresentKeys, out: &mut Reporter<'_>) -> Option<()> {
-    let Some(input) = input.filter(|_| !keys.has("call")) else {
-        return Some(());
-    };
-    let message = "`input` requires `call`";
-    let help = "add `call`, or remove `input`";
-    out.reject(code::TX, &input.key, message, "no effect", help)
+    if let Some(input) = input
+        && !keys.has("call")
+    {
+        let help = "add `call`, or remove `input`";
+        return out.reject(code::TX, &input.key, "`input` requires `call`", "no effect", help);
+    }
+    Some(())
 }
 
-/// Rejects the Ethereum transactions at `span`, unless the chain definition's genesis funds their senders and has the
-/// chain ID for which trialnet signs them.
+/// Rejects the signed transactions at `span`, unless the nodes of the chain definition will accept their senders.
 fn require_funded_senders(net: &CheckedNetwork, span: &Span, out: &mut Reporter<'_>) -> Option<()> {
     require_of_network(net, need::ACCOUNTS, "a transaction", span, out)?;
-    let templates = Templates::of_definition(net.plan.network.definition.as_ref()?);
-    let Some(name) = [GENESIS_ALLOC, NETWORK_ID]
-        .into_iter()
-        .find(|name| !templates.read(name))
-    else {
-        return Some(());
-    };
-    let message = format!("no template of the chain definition uses `{name}`, so nodes would refuse transactions");
-    let help = "in the genesis, set `alloc` to `{{ genesis_alloc | tojson }}` and `chainId` to `{{ network_id }}`; \
-                or add `send_tx` to `[queries]`";
-    out.reject(code::UNSUPPORTED, span, message, "needs funded senders", help)
+    let definition = net.plan.network.definition.as_ref()?;
+    if let Some(transactions) = net.chain?.capabilities().transactions
+        && let Err(ConfigProblem { message, help, .. }) = transactions.check_definition(definition)
+    {
+        let help = help.unwrap_or_default();
+        return out.reject(code::UNSUPPORTED, span, message, "needs funded senders", help);
+    }
+    Some(())
 }
 
 fn require_contracts(net: &CheckedNetwork, at: &At<String>, out: &mut Reporter<'_>) -> Option<()> {
-    let can_sign = net.plan.network.queries().is_none_or(Queries::signs_ethereum_txs);
+    let can_sign = net.plan.network.queries().is_none_or(Queries::needs_signed_txs);
     if net.chain?.capabilities().contracts.is_some() && can_sign || net.chain?.info().evm_key.is_some() {
         return Some(());
     }
-    let message = "contracts are only supported on Ethereum";
-    let help = "send a `value`, or use `chain = \"ethereum\"`";
-    out.reject_on_chain(&at.key, message, help)
+    let chains = out.chains_with(|chain| chain.capabilities().contracts.is_some());
+    let message = format!("contracts are only supported on {}", chains.first_title());
+    let help = format!("send a `value`, or use `{}`", chains.first_as_key());
+    out.reject_on_chain(&at.key, message, &help)
 }
 
 /// Validates `0x`-prefixed hex and returns the digits without the prefix.
@@ -471,10 +477,9 @@ pub(super) fn require_transactions(net: &CheckedNetwork, span: &Span, out: &mut 
     if net.chain.is_some_and(|chain| chain.capabilities().messages.is_some()) {
         require_of_network(net, need::ACCOUNTS, "a transaction", span, out)?;
     }
-    if net.plan.network.queries().is_some_and(Queries::signs_ethereum_txs) {
-        return require_funded_senders(net, span, out);
-    }
-    if !net.plan.network.queries().is_none_or(Queries::can_send_tx) {
+    if net.plan.network.queries().is_some_and(Queries::needs_signed_txs) {
+        require_funded_senders(net, span, out)?;
+    } else if !net.plan.network.queries().is_none_or(Queries::can_send_tx) {
         return reject_missing_query("send_tx", span, out);
     }
     if net

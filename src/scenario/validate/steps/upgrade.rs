@@ -5,20 +5,19 @@ mod keys;
 use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::scenario as code;
+use trialnet_model::definition::{Component, Executable};
 use trialnet_model::plan::upgrade::{Batch, Gate, OnFailure, Proposal, Settings, Strategy, Upgrade};
-use trialnet_model::{
-    Action, Disruption, Fault, FaultDuration, Ms, NodeName, ProcessAction, RpcData, Targets, Version,
-};
+use trialnet_model::{Action, Disruption, Fault, FaultDuration, Ms, NodeName, Plan, ProcessAction, RpcData, Targets};
 
 pub(crate) use self::keys::UpgradeTable;
 use self::keys::{GateTable, RollbackTable};
 use super::context::StepContext;
 use super::data::require_single_component;
+use super::propose::require_governance;
 use super::references::{RefKind, resolve_or_latest};
 use super::repeat::{Repetition, plan_fault};
 use super::select::{Selectable, require_up, select_running};
 use super::timeline::Timeline;
-use crate::diag::Problem;
 use crate::raw::{self, At, Named, OptionalKey as _, Selectors};
 use crate::validate::component::check_env;
 use crate::validate::expectations::finality::finality_timeout;
@@ -100,9 +99,7 @@ pub(super) fn validate_upgrade(
         undoes: None,
         keys: None,
         halt,
-        halt_messages: (ctx.net.chain.iter().filter(|_| strategy == Strategy::AtHeight))
-            .flat_map(|chain| chain.info().halt_messages.iter().copied().map(str::to_owned))
-            .collect(),
+        halt_messages: halt_messages(ctx.net, strategy),
         proposal,
         supervised,
         replays: find_replayed(ctx, upgrade),
@@ -137,17 +134,30 @@ fn strategy_of(upgrade: &UpgradeTable) -> Strategy {
     upgrade.strategy.value().unwrap_or(default)
 }
 
+/// Returns the log messages with which the nodes halt for an upgrade with this `strategy`.
+fn halt_messages(net: &CheckedNetwork, strategy: Strategy) -> Vec<String> {
+    match net.chain {
+        Some(chain) if strategy == Strategy::AtHeight => {
+            chain.info().halt_messages.iter().copied().map(str::to_owned).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 /// Returns the names in an upgrade's `changes`, if it has valid ones.
 fn validate_changes(ctx: &StepContext<'_>, upgrade: &UpgradeTable, out: &mut Reporter<'_>) -> Option<Vec<String>> {
     let changes = upgrade.changes.as_ref()?;
-    if ctx.net.chain?.capabilities().governance.is_none() {
-        let help = "remove `changes`; it only applies to Cosmos SDK chains";
-        return out.reject_on_chain(&changes.key, "this chain has no modules to compare", help);
-    }
+    require_governance(
+        ctx.net,
+        &changes.key,
+        "`changes`",
+        "this chain has no modules to compare",
+        out,
+    )?;
     for name in changes.iter() {
         if !matches!(name.split('.').next(), Some("modules" | "params")) || name.contains('*') {
             let message = format!("`{name}` is neither a module version nor a parameter");
-            let help = "write a name such as \"modules.bank\" or \"params.staking\", which covers all names below it";
+            let help = out.key_hint(ctx.net.chain, "upgrade.changes");
             return out.reject(code::UPGRADE, &name.at, message, "unknown name", help);
         }
     }
@@ -178,7 +188,10 @@ fn validate_supervised(upgrade: &UpgradeTable, out: &mut Reporter<'_>) -> Option
 
 /// Returns the ID of the earlier step that has passed the upgrade's `plan`, if the upgrade has no height of its own.
 fn find_replayed(ctx: &StepContext<'_>, upgrade: &UpgradeTable) -> Option<String> {
-    let plan = upgrade.plan.as_ref().filter(|_| !upgrade.present.has("height"))?;
+    if upgrade.present.has("height") {
+        return None;
+    }
+    let plan = upgrade.plan.as_ref()?;
     let (_, id, _) = ctx
         .plan
         .proposals()
@@ -198,7 +211,10 @@ fn upgraded_component(
     let name = upgrade.component.as_ref()?;
     let components = net.chain?.definition(&net.plan.network).components;
     let known: Vec<String> = components.iter().map(|component| component.name.clone()).collect();
-    let component = out.find_component(Some(name), &known).filter(|_| known.len() > 1)?;
+    let component = out.find_component(Some(name), &known)?;
+    if known.len() <= 1 {
+        return None;
+    }
     let help = "remove `component` to restart whole nodes";
     if let Some(key) = ["config", "env", "args", "height"]
         .iter()
@@ -207,21 +223,26 @@ fn upgraded_component(
         let message = format!("`component` cannot be combined with `{key}`, which applies to the whole node");
         return out.reject(code::UPGRADE, &name.key, message, "restarts only one component", help);
     }
-    let plan = &net.plan;
-    let changed = components.iter().find(|other| {
-        let program = |version: &str| {
-            let resolved = other.at_version(plan, version);
-            let of_node = plan.versions.get(version).filter(|_| resolved.runs_node_version());
-            of_node.map_or(resolved.executable, Version::executable)
-        };
-        let differs = |node: &usize| program(&timeline.versions[*node]) != program(to);
-        other.name != component && upgraded.iter().any(differs)
-    });
-    if let Some(other) = changed {
-        let message = format!("version \"{to}\" also changes the program of `{}`", other.name);
-        return out.reject(code::UPGRADE, &name.at, message, "restarts only this component", help);
+    for other in components.iter().filter(|other| other.name != component) {
+        let new = program_at(&net.plan, other, to);
+        if upgraded
+            .iter()
+            .any(|node| program_at(&net.plan, other, &timeline.versions[*node]) != new)
+        {
+            let message = format!("version \"{to}\" also changes the program of `{}`", other.name);
+            return out.reject(code::UPGRADE, &name.at, message, "restarts only this component", help);
+        }
     }
     Some(component)
+}
+
+/// Returns the program that `component` runs on a node of this `version`.
+fn program_at(plan: &Plan, component: &Component, version: &str) -> Executable {
+    let resolved = component.at_version(plan, version);
+    match plan.versions.get(version) {
+        Some(of_node) if resolved.runs_node_version() => of_node.executable(),
+        _ => resolved.executable,
+    }
 }
 
 /// Validates the `config`, `env` and `args` that the upgraded nodes receive.
@@ -395,7 +416,10 @@ fn require_known_base(
         let (_, upgrade) = ctx.plan.upgrades().find(|(step, upgrade)| {
             let version = keeps_version && applied.last() == Some(&upgrade.id);
             let settings = applied.contains(&upgrade.id) && !upgrade.settings.is_empty();
-            let first = (upgrade.batches.first()).is_some_and(|batch| batch.nodes().contains(&name));
+            let first = upgrade
+                .batches
+                .first()
+                .is_some_and(|batch| batch.nodes().contains(&name));
             step.may_fail() && !(first && upgrade.on_failure == OnFailure::Stop) && (version || settings)
         })?;
         let id = &upgrade.id;
@@ -452,7 +476,9 @@ fn halt_and_failure_policy(
     upgraded: &Nodes,
     out: &mut Reporter<'_>,
 ) -> Option<(Option<u64>, Option<Proposal>, OnFailure)> {
-    if let Some(expedited) = upgrade.expedited.as_ref().filter(|_| !upgrade.present.has("plan")) {
+    if let Some(expedited) = &upgrade.expedited
+        && !upgrade.present.has("plan")
+    {
         let help = "add `plan = \"…\"` to upgrade through governance, or remove `expedited`";
         let message = "`expedited` only applies to an upgrade with a `plan`";
         return out.reject(code::UPGRADE, &expedited.key, message, "no effect", help);
@@ -505,15 +531,9 @@ fn validate_proposal(
 ) -> Option<Proposal> {
     let chain = ctx.net.chain?;
     let expedited = upgrade.expedited.value().unwrap_or(false);
-    let Some(voting) = chain
-        .capabilities()
-        .governance
-        .map(|governance| governance.voting_period(&ctx.plan.network, expedited))
-    else {
-        let message = format!("{} does not support upgrades through governance", chain.info().name);
-        let help = "remove `plan`; it only applies to Cosmos SDK chains";
-        return out.reject_on_chain(&plan.key, message, help);
-    };
+    let message = format!("{} does not support upgrades through governance", chain.info().name);
+    let governance = require_governance(ctx.net, &plan.key, "`plan`", &message, out)?;
+    let voting = governance.voting_period(&ctx.plan.network, expedited);
     if strategy != Strategy::AtHeight {
         let help = "remove `strategy`";
         let message = "`plan` halts all nodes at the same height, so it requires the \"at-height\" strategy";
@@ -726,13 +746,14 @@ fn nodes_to_upgrade(
     out: &mut Reporter<'_>,
 ) -> Option<Nodes> {
     let version = to.map_or("", |to| to.value.as_str());
-    let old = |node: &usize| to.is_none() || timeline.versions[*node] != version;
+    let up_to_date: Nodes = (0..timeline.versions.len())
+        .filter(|node| to.is_some() && timeline.versions[*node] == version)
+        .collect();
     let Some(selectors) = nodes else {
         if !ctx.net.nodes_known {
             return None;
         }
-        let free = timeline.healthy_nodes();
-        let upgraded: Nodes = free.into_iter().filter(|node| old(node)).collect();
+        let upgraded = &timeline.healthy_nodes() - &up_to_date;
         if upgraded.is_empty() {
             let reason = to
                 .map(|to| format!("already runs version \"{to}\" or "))
@@ -744,7 +765,7 @@ fn nodes_to_upgrade(
         return Some(upgraded);
     };
     let nodes = select_running(ctx, timeline, selectors, Selectable::NODES, out)?;
-    let unchanged: Nodes = nodes.iter().copied().filter(|node| !old(node)).collect();
+    let unchanged = &nodes & &up_to_date;
     if !unchanged.is_empty() {
         let names = ctx.net.list(&unchanged);
         let message = format!("nodes already running version \"{version}\": {names}");
@@ -757,25 +778,24 @@ fn nodes_to_upgrade(
 /// Reports existing configuration keys that the target version does not accept.
 fn recheck_config(net: &CheckedNetwork, to: &At<String>, upgraded: &Nodes, out: &mut Reporter<'_>) {
     let nodes = &net.plan.network.nodes;
-    let known = |version: &String| *version == to.value;
-    let of_group = |group: &String| upgraded.iter().any(|node| nodes[*node].group == *group);
-    let checked = |group: &Option<String>| match group {
-        // The network's config was already checked against every initial version.
-        None => known(&net.plan.network.version) || nodes.iter().any(|node| known(&node.version)),
-        Some(group) => !of_group(group) || nodes.iter().any(|node| node.group == *group && known(&node.version)),
-    };
-    let configs: Vec<_> = (net.configs.iter())
-        .filter(|(group, _)| !checked(group))
-        .map(|(_, config)| config.clone())
-        .collect();
     let mut found = Reporter::new(out.source, out.options);
-    for config in &configs {
-        check_config(net.chain, Some(config), &to.value, &mut found);
+    for (group, config) in &net.configs {
+        // A `config` was already checked against the initial versions of its nodes.
+        let mut at_version = nodes.iter().filter(|node| node.version == to.value);
+        let needs_check = match group {
+            None => net.plan.network.version != to.value && at_version.next().is_none(),
+            Some(group) => {
+                upgraded.iter().any(|node| nodes[*node].group == *group) && at_version.all(|node| node.group != *group)
+            }
+        };
+        if needs_check {
+            check_config(net.chain, Some(config), &to.value, &mut found);
+        }
     }
     for mut problem in found.into_problems() {
         problem.add_related(&to.at, "nodes are upgraded to this version here");
-        let same = |other: &Problem| (other.code, &other.span) == (problem.code, &problem.span);
-        if !out.errors().iter().any(same) {
+        let mut reported = out.errors().iter();
+        if !reported.any(|other| other.code == problem.code && other.span == problem.span) {
             out.push(problem);
         }
     }
@@ -784,15 +804,25 @@ fn recheck_config(net: &CheckedNetwork, to: &At<String>, upgraded: &Nodes, out: 
 /// Rejects an upgrade from the version `from` to `to` that would undo an earlier upgrade of another component.
 fn check_kept_components(net: &CheckedNetwork, from: &str, to: &At<String>, out: &mut Reporter<'_>) {
     let network = &net.plan.network;
-    let is_initial = |version: &str| {
-        version == network.version || (network.definition.as_ref()).is_some_and(|chain| chain.version() == version)
-    };
+    for version in [from, to.as_str()] {
+        if version == network.version
+            || network
+                .definition
+                .as_ref()
+                .is_some_and(|chain| chain.version() == version)
+        {
+            return;
+        }
+    }
     let (Some(old), Some(new)) = (net.plan.versions.get(from), net.plan.versions.get(&to.value)) else {
         return;
     };
     let dropped = old.components.keys().find(|name| !new.components.contains_key(*name));
-    let is_single = (network.definition.as_ref()).is_some_and(|chain| chain.components.len() == 1);
-    if let Some(name) = dropped.filter(|_| !is_initial(from) && !is_initial(to) && !is_single) {
+    let is_single = network
+        .definition
+        .as_ref()
+        .is_some_and(|chain| chain.components.len() == 1);
+    if !is_single && let Some(name) = dropped {
         let message = format!("this upgrade would return `{name}` from version \"{from}\" to its initial program");
         let help = format!("add `[versions.\"{to}\".components.{name}]` with the program that it should run");
         out.report(code::UPGRADE, &to.at, message, "does not name this component", help);
@@ -810,15 +840,17 @@ fn batches(id: &str, strategy: Strategy, names: &[NodeName], size: usize) -> Vec
 }
 
 pub(super) fn batch(id: &str, index: usize, nodes: &[NodeName]) -> Batch {
-    let fault = |id: String| {
-        let upgrade = Disruption::Process(ProcessAction::Upgrade);
-        let targets = Targets::Nodes(nodes.to_vec());
-        Fault::new(&id, "upgrade", vec![upgrade], targets, FaultDuration::Immediate)
-    };
     Batch {
-        forward: fault(format!("{id}.{}", index + 1)),
-        rollback: fault(format!("{id}.back.{}", index + 1)),
+        forward: replacement(&format!("{id}.{}", index + 1), nodes),
+        rollback: replacement(&format!("{id}.back.{}", index + 1), nodes),
     }
+}
+
+/// Returns the fault that replaces the `nodes` of one batch.
+fn replacement(id: &str, nodes: &[NodeName]) -> Fault {
+    let upgrade = Disruption::Process(ProcessAction::Upgrade);
+    let targets = Targets::Nodes(nodes.to_vec());
+    Fault::new(id, "upgrade", vec![upgrade], targets, FaultDuration::Immediate)
 }
 
 #[cfg(test)]

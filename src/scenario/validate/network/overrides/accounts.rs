@@ -1,13 +1,11 @@
 //! Validates `accounts`, and the amounts and addresses that a scenario gives.
 
-use trialnet_chain::Chain;
-use trialnet_chain::accounts::{GENESIS_ALLOC, parse_wei};
+use trialnet_chain::Accounts;
 use trialnet_chain::keys::mnemonic;
-use trialnet_chain::keys::secp256k1::parse_ethereum_address;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::AccountSource;
 
-use super::{require_variable, uses_variable};
+use super::require_variable;
 use crate::raw::{self, At, Named, OptionalKey as _};
 use crate::validate::phase_results::CheckedNetwork;
 use crate::validate::reporter::Reporter;
@@ -15,15 +13,14 @@ use crate::validate::reporter::Reporter;
 /// Adds the scenario's `accounts` to the plan.
 pub(super) fn apply_accounts(
     net: &mut CheckedNetwork,
-    chain: &dyn Chain,
     accounts: Option<&At<Named<raw::Account>>>,
     out: &mut Reporter<'_>,
 ) {
     net.plan.network.overrides.has_mnemonics = accounts.is_some() || has_balances(net);
     let Some(accounts) = accounts else { return };
-    if !uses_variable(net, GENESIS_ALLOC) {
+    if !has_balances(net) {
         require_variable(net, "accounts", accounts, out);
-        if chain.capabilities().accounts.is_none() && net.plan.network.definition.is_none() {
+        if net.plan.network.definition.is_none() {
             out.reject_on_chain::<()>(&accounts.key, "this chain has no account balances", "remove `accounts`");
         }
     }
@@ -39,7 +36,8 @@ pub(super) fn apply_accounts(
         }
         let source = validate_source(net, account, out);
         let overrides = &mut net.plan.network.overrides;
-        (overrides.accounts).insert(name.value.clone(), account.balance.value().unwrap_or_default());
+        let balance = account.balance.value().unwrap_or_default();
+        overrides.accounts.insert(name.value.clone(), balance);
         let Some(source) = source else { continue };
         if let Some((first, _)) = overrides.account_sources.iter().find(|(_, other)| **other == source) {
             let message = format!("`{name}` and `{first}` are the same account");
@@ -59,10 +57,8 @@ fn validate_source(net: &CheckedNetwork, account: &raw::AccountTable, out: &mut 
         }
         (Some(words), None) => {
             if let Err(reason) = mnemonic::reveal(words).and_then(|words| mnemonic::check(&words)) {
-                let (message, help) = (
-                    format!("invalid mnemonic: {reason}"),
-                    "copy the words from the wallet again",
-                );
+                let message = format!("invalid mnemonic: {reason}");
+                let help = "copy the words from the wallet again";
                 return out.reject(code::GENESIS, &words.key, message, "not BIP-39", help);
             }
             Some(AccountSource::Mnemonic(words.value.clone()))
@@ -77,7 +73,11 @@ fn validate_source(net: &CheckedNetwork, account: &raw::AccountTable, out: &mut 
 
 /// Returns whether trialnet itself funds accounts in the chain's genesis.
 pub(crate) fn has_balances(net: &CheckedNetwork) -> bool {
-    uses_variable(net, GENESIS_ALLOC) || net.chain.is_some_and(|chain| chain.capabilities().accounts.is_some())
+    funded_accounts(net).is_some()
+}
+
+fn funded_accounts(net: &CheckedNetwork) -> Option<&'static dyn Accounts> {
+    net.chain?.accounts(&net.plan.network)
 }
 
 /// Checks an `amount` of tokens. `noun` names it in the error.
@@ -87,24 +87,19 @@ pub(crate) fn check_amount(
     amount: &At<String>,
     out: &mut Reporter<'_>,
 ) -> Option<()> {
-    let help = match net.chain?.capabilities().accounts {
-        _ if uses_variable(net, GENESIS_ALLOC) => parse_wei(amount).err(),
-        Some(funding) => funding.check_balance(amount).err(),
-        // Only the definition's templates know the format.
-        None => None,
-    };
-    let Some(help) = help else { return Some(()) };
-    let message = format!("invalid {noun} \"{amount}\"");
-    out.reject(code::GENESIS, &amount.at, message, "invalid amount", help)
+    // Without funded accounts, only the definition's templates know the format.
+    if let Some(accounts) = net.chain?.accounts(&net.plan.network)
+        && let Err(help) = accounts.check_balance(amount)
+    {
+        let message = format!("invalid {noun} \"{amount}\"");
+        return out.reject(code::GENESIS, &amount.at, message, "invalid amount", help);
+    }
+    Some(())
 }
 
 /// Returns a description of the valid addresses, if `address` is not one on the network's chain.
 pub(crate) fn find_address_error(net: &CheckedNetwork, address: &str) -> Option<&'static str> {
-    match net.chain?.capabilities().accounts {
-        _ if uses_variable(net, GENESIS_ALLOC) => parse_ethereum_address(address).err(),
-        Some(funding) => funding.check_address(address).err(),
-        None => None,
-    }
+    funded_accounts(net)?.check_address(address).err()
 }
 
 fn check_address(net: &CheckedNetwork, address: &At<String>, out: &mut Reporter<'_>) -> Option<()> {

@@ -92,8 +92,7 @@ pub(super) fn validate_jail(
     let jailing = ctx.net.chain?.capabilities().jailing;
     if !jailing.is_some_and(|jailing| jailing.has_fast_jailing(&ctx.plan.network)) {
         let message = "this chain does not jail offline validators, or takes too long to do so for a test";
-        let help = "on a Cosmos SDK chain, shorten the signing window: set \
-             `\"genesis.app_state.slashing.params.signed_blocks_window\" = \"10\"` under [network.config]";
+        let help = out.key_hint(ctx.net.chain, "validators.jailed");
         let label = "jailing is not available";
         return out.reject(code::UNSUPPORTED, &selectors.key, message, label, help);
     }
