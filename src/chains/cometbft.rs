@@ -97,6 +97,7 @@ const KEY_JOB: &str = "key";
 
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("cometbft/starter.toml")),
+    services: &[("tmkms", include_str!("cometbft/tmkms.toml"))],
     ..ChainInfo::from_definition_file(concat!(
         include_str!("cometbft/definition.toml"),
         include_str!("cometbft/files.toml")

@@ -103,6 +103,7 @@ const MALFORMED: [&str; 9] = [
 
 static INFO: LazyLock<ChainInfo> = LazyLock::new(|| ChainInfo {
     template: Some(include_str!("cosmos/starter.toml")),
+    services: &[("hermes", include_str!("cosmos/hermes.toml"))],
     ..ChainInfo::from_definition_file(concat!(
         include_str!("cosmos/definition.toml"),
         include_str!("cometbft/files.toml")

@@ -116,7 +116,7 @@ pub(crate) fn build_plan<'a>(
     random_seed: u64,
     options: &Options,
 ) -> Result<(ScenarioPlan, Vec<Problem>), Vec<Problem>> {
-    compose::bases::extend_services(&mut case.root, source)?;
+    compose::bases::extend_services(&mut case.root, source, options.chains)?;
     compose::complete_case(&mut case, options.chains)?;
     let raw::Case {
         suffix,

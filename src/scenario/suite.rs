@@ -32,7 +32,7 @@ pub fn find_bases(file: &Path, chains: &'static ChainSet) -> Vec<PathBuf> {
 
     let known_files = source.included_paths().len();
     let mut bases = Vec::new();
-    if extend_services(&mut root.clone(), &source).is_ok() {
+    if extend_services(&mut root.clone(), &source, chains).is_ok() {
         bases = source.included_paths().split_off(known_files);
     }
     let extension = Extension {

@@ -10,12 +10,6 @@ use crate::adapter::layout::{HOME, NodeLayout};
 use crate::definition::{render_component, render_files, service_program};
 use crate::error::ChainError;
 
-/// The definitions that a service can name in `extends`, as (name, TOML text).
-pub const BUILTIN_SERVICES: [(&str, &str); 2] = [
-    ("hermes", include_str!("service/hermes.toml")),
-    ("tmkms", include_str!("service/tmkms.toml")),
-];
-
 /// Returns the ports, the volume and the component of a service.
 #[must_use]
 pub fn service_layout(service: &Service) -> NodeLayout {

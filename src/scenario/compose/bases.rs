@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trialnet_chain::definition::service::BUILTIN_SERVICES;
+use trialnet_chain::ChainSet;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::files::text::{self, MAX_TOML};
 
@@ -90,7 +90,11 @@ pub(crate) fn read_lineage(source: &Source, out: &mut Vec<Problem>) -> Option<Ve
 }
 
 /// Merges each service with the definition that it `extends`.
-pub(crate) fn extend_services<'a>(root: &mut DeTable<'a>, source: &'a Source) -> Result<(), Vec<Problem>> {
+pub(crate) fn extend_services<'a>(
+    root: &mut DeTable<'a>,
+    source: &'a Source,
+    chains: &ChainSet,
+) -> Result<(), Vec<Problem>> {
     let Some(DeValue::Table(services)) = root.get_mut("services").map(Spanned::get_mut) else {
         return Ok(());
     };
@@ -100,7 +104,7 @@ pub(crate) fn extend_services<'a>(root: &mut DeTable<'a>, source: &'a Source) ->
         };
         let mut visited = Vec::new();
         while let Some(name) = find_extends(own) {
-            let file = include_service(&name, source).map_err(|problem| vec![*problem])?;
+            let file = include_service(&name, source, chains).map_err(|problem| vec![*problem])?;
             if visited.contains(&file.start) {
                 let problem = Problem::new(code::EXTENDS, &name.at, "this service extends itself");
                 return Err(vec![problem.label("forms a cycle").help("remove `extends`")]);
@@ -116,7 +120,7 @@ pub(crate) fn extend_services<'a>(root: &mut DeTable<'a>, source: &'a Source) ->
     Ok(())
 }
 
-fn include_service<'a>(name: &At<String>, source: &'a Source) -> Result<&'a Source, Box<Problem>> {
+fn include_service<'a>(name: &At<String>, source: &'a Source, chains: &ChainSet) -> Result<&'a Source, Box<Problem>> {
     let (message, help) = if raw::Chain::is_path(name) {
         let path = source.resolve(name, &name.at);
         match source.include(&path, MAX_TOML) {
@@ -126,10 +130,10 @@ fn include_service<'a>(name: &At<String>, source: &'a Source) -> Result<&'a Sour
                 "a relative path starts at the directory of the file that contains it".to_owned(),
             ),
         }
-    } else if let Some((name, text)) = BUILTIN_SERVICES.iter().find(|(known, _)| *known == name.value) {
+    } else if let Some(text) = chains.services().get(name.as_str()) {
         return Ok(source.include_builtin(name, text));
     } else {
-        let help = did_you_mean(name, BUILTIN_SERVICES.map(|(known, _)| known));
+        let help = did_you_mean(name, chains.services().into_keys());
         (format!("unknown built-in service \"{name}\""), help)
     };
     let problem = Problem::new(code::EXTENDS, &name.at, message).label("unknown definition");

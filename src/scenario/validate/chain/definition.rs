@@ -60,7 +60,7 @@ pub(super) fn validate_definition(
         genesis_delay: delay.unwrap_or_default(),
         // Replaced when the nodes are known. If that fails, this client avoids follow-on errors about missing
         // queries.
-        queries: BuiltinClient::Cometbft.into(),
+        queries: BuiltinClient::MOST_CAPABLE.into(),
         diagnostics: BTreeMap::new(),
         operations: BTreeMap::new(),
         metrics: Vec::new(),

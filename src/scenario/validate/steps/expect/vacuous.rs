@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_model::definition::query::BuiltinClient;
 use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic};
 use trialnet_model::{Bounds, Condition, Expect, NodeName, Window};
 
@@ -146,7 +147,7 @@ fn impossible_version(
 ) -> Option<(String, String)> {
     // Nodes with a beacon node report two versions, of which the scenario may declare only one.
     let client = net.plan.network.queries().and_then(|queries| queries.client);
-    if may_misbehave(net) || client == Some(trialnet_model::definition::query::BuiltinClient::EthereumPos) {
+    if may_misbehave(net) || client.is_some_and(BuiltinClient::reads_beacon_api) {
         return None;
     }
     let version = net.plan.versions.get(is);
