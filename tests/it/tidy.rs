@@ -1,5 +1,6 @@
 //! Checks of the source code that neither the compiler nor clippy can make.
 
+mod chains;
 mod crates;
 mod imports;
 
@@ -96,28 +97,6 @@ fn the_code_table_lists_exactly_the_codes_in_use() {
         .filter(|code| !sources.iter().any(|(_, text)| text.contains(code)))
         .collect();
     assert!(unused.is_empty(), "remove these from src/model/codes: {unused:?}");
-}
-
-#[test]
-fn only_the_chains_crate_names_a_real_chain() {
-    // These name an RPC protocol, and the chain on which the example of a fault is valid.
-    let exceptions = ["model/definition/query.rs", "scenario/fault_text.rs"];
-    let comment_or_example = regex::Regex::new(r###"(?m)^\s*//.*$|(?s)r#"\n.*?\n"#|r##"\n.*?\n"##"###).unwrap();
-    let names = trialnet_chains::BUILTIN.chains().map(|chain| chain.info().name);
-    let literals: Vec<_> = names
-        .filter(|name| !["devnode", "custom"].contains(name))
-        .map(|name| format!("\"{name}\""))
-        .collect();
-    let mut found = Vec::new();
-    for (file, text) in product_sources() {
-        if file.starts_with("chains/") || exceptions.contains(&file.as_str()) {
-            continue;
-        }
-        let code = comment_or_example.replace_all(&text, "");
-        let used = literals.iter().filter(|literal| code.contains(*literal));
-        found.extend(used.map(|literal| format!("{file}: {literal}")));
-    }
-    assert!(found.is_empty(), "ask the chain for a capability instead: {found:#?}");
 }
 
 #[test]
