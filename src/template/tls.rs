@@ -1,211 +1,149 @@
 //! The template variable `tls`: a certificate for all addresses of a network, with its key and its issuer.
 //!
-//! `rcgen` would do this in fewer lines, but needs C code, which the static agent must not have.
+//! Equal keys must always give the same bytes, because a node's ID can be the hash of its certificate.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
+use std::time::Duration;
 
-use der::asn1::{BitString, Ia5String, OctetString, OctetStringRef, UtcTime};
-use der::oid::db::{rfc5912, rfc8410};
-use der::pem::{self, LineEnding};
-use der::{DateTime, Encode, Sequence};
-use ed25519_consensus::SigningKey;
 use p256::ecdsa::signature::Signer as _;
-use p256::pkcs8::{AssociatedOid, EncodePrivateKey as _, PrivateKeyInfoRef};
+use p256::pkcs8::EncodePrivateKey as _;
+use pem::{EncodeConfig, LineEnding, Pem};
+use rcgen::{CertificateParams, CustomExtension, DnType, Issuer, SanType, SignatureAlgorithm, date_time_ymd};
 use serde_json::{Value, json};
 use trialnet_model::definition::spec::Addresses;
-use x509_cert::Version;
-use x509_cert::ext::Extension;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{BasicConstraints, SubjectAltName};
-use x509_cert::name::Name;
-use x509_cert::spki::{AlgorithmIdentifierOwned, AlgorithmIdentifierRef, SubjectPublicKeyInfoOwned};
-use x509_cert::time::{Time, Validity};
 
 /// The common name of the certificate authority.
 const ISSUER: &str = "trialnet CA";
 /// The common name of the certificate that the nodes share.
 const SUBJECT: &str = "trialnet node";
+const ENCODABLE: &str = "every field has a valid encoding";
+/// The bytes that precede an Ed25519 key in its PKCS #8 encoding (RFC 8410, section 10.3).
+const ED25519_PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// Returns `ca`, `certificate` and `private_key` in PEM format. The certificate is valid for `localhost`, and for each
 /// host name and IP address in `addresses`. `derive_secret` returns the private key for a common name.
 pub fn describe_certificate(addresses: &Addresses, derive_secret: impl Fn(&str) -> [u8; 32]) -> Value {
-    let issuer = SigningKey::from(derive_secret(ISSUER));
-    let key = SigningKey::from(derive_secret(SUBJECT));
-    encode_certificate(addresses, &issuer, &key).expect("every field has a valid encoding")
-}
+    let issuer_key = Key::ed25519(derive_secret(ISSUER));
+    let mut ca = parameters(ISSUER, 1);
+    ca.custom_extensions.push(basic_constraints(true));
 
-fn encode_certificate(addresses: &Addresses, issuer: &SigningKey, key: &SigningKey) -> der::Result<Value> {
-    let ca = issue((ISSUER, issuer), 1, (ISSUER, issuer), basic_constraints(true)?)?;
-    let names = to_extension(&list_names(addresses), false)?;
-    let certificate = issue((ISSUER, issuer), 2, (SUBJECT, key), names)?;
-    // RFC 8410, section 7.
-    let private = OctetStringRef::new(key.as_bytes())?.to_der()?;
-    let algorithm = AlgorithmIdentifierRef {
-        oid: rfc8410::ID_ED_25519,
-        parameters: None,
-    };
-    let private = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(&private)?);
-    Ok(json!({
-        "ca": encode_pem("CERTIFICATE", &ca)?,
-        "certificate": encode_pem("CERTIFICATE", &certificate)?,
-        "private_key": encode_pem("PRIVATE KEY", &private.to_der()?)?,
-    }))
+    let secret = derive_secret(SUBJECT);
+    let mut node = parameters(SUBJECT, 2);
+    node.subject_alt_names = list_names(addresses);
+    let certificate = node.signed_by(&Key::ed25519(secret), &Issuer::from_params(&ca, &issuer_key));
+    json!({
+        "ca": encode_pem("CERTIFICATE", ca.self_signed(&issuer_key).expect(ENCODABLE).der()),
+        "certificate": encode_pem("CERTIFICATE", certificate.expect(ENCODABLE).der()),
+        "private_key": encode_pem("PRIVATE KEY", &[ED25519_PKCS8_PREFIX, &secret].concat()),
+    })
 }
 
 /// Returns `certificate` and `private_key` in PEM format, and the certificate's `der` encoding in hex. Equal keys give
 /// equal certificates (RFC 6979).
 pub(crate) fn describe_self_signed(key: &p256::ecdsa::SigningKey) -> [(&'static str, String); 3] {
-    encode_self_signed(key).expect("every field has a valid encoding")
+    let mut node = parameters(SUBJECT, 1);
+    node.custom_extensions.push(basic_constraints(false));
+    let certificate = node.self_signed(&Key::p256(key.clone())).expect(ENCODABLE);
+    let private_key = p256::SecretKey::from(key).to_pkcs8_der().expect(ENCODABLE);
+    [
+        ("certificate", encode_pem("CERTIFICATE", certificate.der())),
+        ("private_key", encode_pem("PRIVATE KEY", private_key.as_bytes())),
+        ("der", hex::encode(certificate.der())),
+    ]
 }
 
-fn encode_self_signed(key: &p256::ecdsa::SigningKey) -> p256::pkcs8::Result<[(&'static str, String); 3]> {
-    let certificate = issue((SUBJECT, key), 1, (SUBJECT, key), basic_constraints(false)?)?;
-    let private_key = p256::SecretKey::from(key).to_pkcs8_der()?;
-    Ok([
-        ("certificate", encode_pem("CERTIFICATE", &certificate)?),
-        ("private_key", encode_pem("PRIVATE KEY", private_key.as_bytes())?),
-        ("der", hex::encode(certificate)),
-    ])
+/// Returns the parameters of a certificate that never expires.
+fn parameters(common_name: &str, serial: u64) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, common_name);
+    parameters.serial_number = Some(serial.into());
+    parameters.not_before = date_time_ymd(2000, 1, 1);
+    // The last second of that day means "no expiration date" (RFC 5280, section 4.1.2.5).
+    parameters.not_after = date_time_ymd(9999, 12, 31) + Duration::from_secs(86_399);
+    parameters
+}
+
+/// Returns the extension that says whether a certificate is that of a certificate authority (RFC 5280, section
+/// 4.2.1.9). `rcgen::IsCa` would also add a key identifier, and so change the certificates.
+fn basic_constraints(is_ca: bool) -> CustomExtension {
+    // A DER sequence that holds `TRUE` or is empty.
+    let content: &[u8] = if is_ca { b"\x30\x03\x01\x01\xff" } else { b"\x30\x00" };
+    let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, 19], content.to_vec());
+    extension.set_criticality(true);
+    extension
 }
 
 /// Returns `localhost`, and the host names and IP addresses of the nodes and their proxies.
-fn list_names(addresses: &Addresses) -> SubjectAltName {
+fn list_names(addresses: &Addresses) -> Vec<SanType> {
     let mut hosts = BTreeSet::from(["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()]);
     hosts.extend(addresses.links.values().map(|proxy| proxy.ip().to_string()));
     for node in addresses.nodes.values() {
         hosts.insert(node.host.clone());
         hosts.extend(node.advertised.values().map(|proxy| proxy.ip().to_string()));
     }
-    let names = hosts.iter().filter_map(|host| match host.parse::<IpAddr>() {
-        Ok(ip) => Some(ip.into()),
-        Err(_) => Ia5String::new(host).ok().map(GeneralName::DnsName),
+    let names = hosts.into_iter().filter_map(|host| match host.parse() {
+        Ok(ip) => Some(SanType::IpAddress(ip)),
+        Err(_) => host.try_into().ok().map(SanType::DnsName),
     });
-    SubjectAltName(names.collect())
+    names.collect()
 }
 
-/// A private key that can sign certificates.
-trait CertificateKey {
-    const SIGNATURE_ALGORITHM: AlgorithmIdentifierOwned;
-    fn describe_public_key(&self) -> der::Result<SubjectPublicKeyInfoOwned>;
-    fn signature_of(&self, message: &[u8]) -> Vec<u8>;
+fn encode_pem(label: &str, der: &[u8]) -> String {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    pem::encode_config(&Pem::new(label, der), config)
 }
 
-impl CertificateKey for SigningKey {
-    const SIGNATURE_ALGORITHM: AlgorithmIdentifierOwned = AlgorithmIdentifierOwned {
-        oid: rfc8410::ID_ED_25519,
-        parameters: None,
-    };
-
-    fn describe_public_key(&self) -> der::Result<SubjectPublicKeyInfoOwned> {
-        Ok(SubjectPublicKeyInfoOwned {
-            algorithm: Self::SIGNATURE_ALGORITHM,
-            subject_public_key: BitString::from_bytes(self.verification_key().as_bytes())?,
-        })
-    }
-
-    fn signature_of(&self, message: &[u8]) -> Vec<u8> {
-        self.sign(message).to_bytes().to_vec()
-    }
+/// A private key with its encoded public key. The keys of `rcgen` need C code.
+enum Key {
+    Ed25519(ed25519_consensus::SigningKey, [u8; 32]),
+    P256(p256::ecdsa::SigningKey, p256::Sec1Point),
 }
 
-impl CertificateKey for p256::ecdsa::SigningKey {
-    const SIGNATURE_ALGORITHM: AlgorithmIdentifierOwned = AlgorithmIdentifierOwned {
-        oid: rfc5912::ECDSA_WITH_SHA_256,
-        parameters: None,
-    };
-
-    fn describe_public_key(&self) -> der::Result<SubjectPublicKeyInfoOwned> {
-        Ok(SubjectPublicKeyInfoOwned {
-            algorithm: AlgorithmIdentifierOwned {
-                oid: rfc5912::ID_EC_PUBLIC_KEY,
-                parameters: Some(rfc5912::SECP_256_R_1.into()),
-            },
-            subject_public_key: BitString::from_bytes(self.verifying_key().to_sec1_point(false).as_bytes())?,
-        })
+impl Key {
+    fn ed25519(secret: [u8; 32]) -> Self {
+        let key = ed25519_consensus::SigningKey::from(secret);
+        let public_key = key.verification_key().to_bytes();
+        Self::Ed25519(key, public_key)
     }
 
-    fn signature_of(&self, message: &[u8]) -> Vec<u8> {
-        let signature: p256::ecdsa::Signature = self.sign(message);
-        signature.to_der().as_bytes().to_vec()
+    fn p256(key: p256::ecdsa::SigningKey) -> Self {
+        let public_key = key.verifying_key().to_sec1_point(false);
+        Self::P256(key, public_key)
     }
 }
 
-/// The signed part of a certificate (RFC 5280, section 4.1). The type in `x509_cert` has private fields, and its
-/// builder cannot sign with `ed25519_consensus`.
-#[derive(Sequence)]
-struct TbsCertificate {
-    #[asn1(context_specific = "0")]
-    version: Version,
-    serial_number: u8,
-    signature: AlgorithmIdentifierOwned,
-    issuer: Name,
-    validity: Validity,
-    subject: Name,
-    subject_public_key_info: SubjectPublicKeyInfoOwned,
-    #[asn1(context_specific = "3")]
-    extensions: Vec<Extension>,
+impl rcgen::PublicKeyData for Key {
+    fn der_bytes(&self) -> &[u8] {
+        match self {
+            Self::Ed25519(_, public_key) => public_key,
+            Self::P256(_, public_key) => public_key.as_bytes(),
+        }
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        match self {
+            Self::Ed25519(..) => &rcgen::PKCS_ED25519,
+            Self::P256(..) => &rcgen::PKCS_ECDSA_P256_SHA256,
+        }
+    }
 }
 
-#[derive(Sequence)]
-struct Certificate {
-    tbs_certificate: TbsCertificate,
-    signature_algorithm: AlgorithmIdentifierOwned,
-    signature: BitString,
-}
-
-/// Returns the DER encoding of a certificate that never expires, for the key of `subject`.
-fn issue<K: CertificateKey>(
-    (issuer, issuer_key): (&str, &K),
-    serial: u8,
-    (subject, key): (&str, &K),
-    extension: Extension,
-) -> der::Result<Vec<u8>> {
-    let not_before = UtcTime::from_date_time(DateTime::new(2000, 1, 1, 0, 0, 0)?)?;
-    let tbs_certificate = TbsCertificate {
-        version: Version::V3,
-        serial_number: serial,
-        signature: K::SIGNATURE_ALGORITHM,
-        issuer: format!("CN={issuer}").parse()?,
-        validity: Validity::new(not_before.into(), Time::INFINITY),
-        subject: format!("CN={subject}").parse()?,
-        subject_public_key_info: key.describe_public_key()?,
-        extensions: vec![extension],
-    };
-    let certificate = Certificate {
-        signature: BitString::from_bytes(&issuer_key.signature_of(&tbs_certificate.to_der()?))?,
-        signature_algorithm: K::SIGNATURE_ALGORITHM,
-        tbs_certificate,
-    };
-    certificate.to_der()
-}
-
-/// Returns the extension that says whether a certificate is that of a certificate authority.
-fn basic_constraints(ca: bool) -> der::Result<Extension> {
-    let path_len_constraint = None;
-    to_extension(
-        &BasicConstraints {
-            ca,
-            path_len_constraint,
-        },
-        true,
-    )
-}
-
-fn to_extension<T: AssociatedOid + Encode>(value: &T, critical: bool) -> der::Result<Extension> {
-    Ok(Extension {
-        extn_id: T::OID,
-        critical,
-        extn_value: OctetString::new(value.to_der()?)?,
-    })
-}
-
-fn encode_pem(label: &str, der: &[u8]) -> der::Result<String> {
-    Ok(pem::encode_string(label, LineEnding::LF, der)?)
+impl rcgen::SigningKey for Key {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+        match self {
+            Self::Ed25519(key, _) => Ok(key.sign(message).to_bytes().to_vec()),
+            Self::P256(key, _) => {
+                let signature: p256::ecdsa::Signature = key.sign(message);
+                Ok(signature.to_der().as_bytes().to_vec())
+            }
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
     use std::sync::Arc;
 
     use rustls::client::WebPkiServerVerifier;
