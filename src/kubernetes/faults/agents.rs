@@ -684,8 +684,10 @@ fn pod_creation_error(view: &NamespaceView, name: &str) -> Option<InfraError> {
     if event.predates_run || event.reason != "FailedCreate" {
         return None;
     }
-    // The controller retries. A webhook may have been unreachable, or the new namespace may lack its service account.
-    if !Refusal::Rejected.matches(&event.message) || Refusal::NoServiceAccount.matches(&event.message) {
+    // The controller retries. A webhook may have been unreachable, or the new namespace may still lack its service
+    // account or the status of its quota.
+    let is_transient = Refusal::NoServiceAccount.matches(&event.message) || Refusal::QuotaPending.matches(&event.message);
+    if is_transient || !Refusal::Rejected.matches(&event.message) {
         return None;
     }
     let message = format!(
