@@ -19,7 +19,8 @@ use fs_err as fs;
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_judge::Judge;
 use trialnet_model::verdict::Report;
-use trialnet_model::{BackendKind, Plan, env};
+use trialnet_host::env;
+use trialnet_model::{BackendKind, Plan};
 use trialnet_report::layout::{PLAN, RECORDS};
 use trialnet_scenario::Options;
 

@@ -2,7 +2,8 @@
 
 use trialnet_kubernetes::provider;
 use trialnet_kubernetes::provider::Flags;
-use trialnet_model::{BackendKind, Kubernetes, env};
+use trialnet_host::env;
+use trialnet_model::{BackendKind, Kubernetes};
 
 fn main() -> std::process::ExitCode {
     // The helper processes of a run are started from this binary too.

@@ -12,7 +12,7 @@ pub mod snapshots;
 /// # Errors
 /// If a directory cannot be read.
 pub fn measure_size(volumes: &[std::path::PathBuf]) -> std::io::Result<u64> {
-    use trialnet_model::files::confined::ConfinedDir;
+    use trialnet_files::confined::ConfinedDir;
 
     let mut size = 0;
     for volume in volumes {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use trialnet_model::Plan;
 use trialnet_model::plan::overrides::AccountSource;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_template::{Variables, secret};
 
 use crate::adapter::Chain;

@@ -18,7 +18,7 @@ use trialnet_model::definition::spec::{Addresses, Component, Content, File, Node
 use trialnet_model::definition::{self, Definition, FileSource, Handshake};
 use trialnet_model::fault::link::Handshakes;
 use trialnet_model::plan::command::CommandLine;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::{Network, Node, Plan, Resources, Start};
 use trialnet_template::{OMIT, PLACEHOLDER, TemplateError, Variables, track_exposure};
 

@@ -11,7 +11,7 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use trialnet_model::Network;
-use trialnet_model::files::text::{self, MAX_TEMPLATE};
+use trialnet_files::text::{self, MAX_TEMPLATE};
 
 pub use self::outline::Filter;
 use self::path::PathError;

@@ -40,7 +40,7 @@ use std::path::Path;
 
 use clap::{Parser, Subcommand};
 use trialnet_engine::Cancel;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_report::exit;
 use trialnet_report::ui::{Color, Ui};
 

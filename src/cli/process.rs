@@ -18,7 +18,7 @@ use trialnet_chains::Registry;
 use trialnet_engine::Cancel;
 use trialnet_kubernetes::reaper::ReaperArgs;
 use trialnet_model::definition::query::Queries;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_report::exit;
 use trialnet_report::ui::{Color, Ui};
 use trialnet_rpc::ClientFactory;

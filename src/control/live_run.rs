@@ -383,7 +383,7 @@ impl LiveRun {
         let script = self.script();
         let tail = self.tail.get().copied().unwrap_or_default();
         let replay = script.replay(self.started.elapsed().into(), tail);
-        if let Err(error) = trialnet_model::plan::secrets::write_masked(&self.info.run_dir.join(REPLAY), replay) {
+        if let Err(error) = trialnet_secrets::write_masked(&self.info.run_dir.join(REPLAY), replay) {
             tracing::warn!("{error}");
         }
     }

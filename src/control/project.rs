@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use trialnet_model::error::InfraCode;
-use trialnet_model::files::find_project_root;
+use trialnet_files::find_project_root;
 
 use crate::api::ControlError;
 use crate::client::{NOTHING_RUNS, RunHandle, describe, describe_runs};

@@ -3,7 +3,7 @@
 use trialnet_backend::Volumes;
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_model::files::progress::Progress;
+use trialnet_files::progress::Progress;
 use trialnet_tasks::try_join_all;
 
 /// Replaces the files at `paths` in the nodes `to`, which are down, with those of the node `from`, one part at a time.

@@ -13,7 +13,7 @@ use trialnet_chain::Chain;
 use trialnet_chain::variables::NetworkVariables;
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Query;
-use trialnet_model::plan::secrets::write_masked;
+use trialnet_secrets::write_masked;
 use trialnet_model::{Ms, NodeName, Plan};
 use trialnet_rpc::{Connection, MAX_BODY, Rpc};
 use trialnet_tasks::join_all;

@@ -12,12 +12,14 @@ use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable as _};
 use sha2::{Digest as _, Sha256};
+use trialnet_host::downloads;
 use trialnet_chain::Chain;
 use trialnet_model::definition::spec::Program;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::files::progress::Progress;
+use trialnet_files::progress::Progress;
 use trialnet_model::plan::binary::Download;
-use trialnet_model::{Capability, Plan, env};
+use trialnet_host::env;
+use trialnet_model::{Capability, Plan};
 
 use crate::prepare::run_blocking;
 
@@ -59,7 +61,7 @@ pub async fn download_binaries(plan: &Plan, chain: &dyn Chain) -> Result<(), Inf
 }
 
 async fn add_to_cache(download: &Download) -> Result<(), InfraError> {
-    let Some(entry) = download.cache_entry() else {
+    let Some(entry) = downloads::cache_entry(download) else {
         return Err(InfraError::new(InfraCode::Download, "there is no cache directory").with_help(cache_help()));
     };
     if entry.is_dir() {

@@ -20,7 +20,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::service::ServiceStart;
-use trialnet_model::record::crash::{ExitLog, TAIL_LABEL};
+use trialnet_logs::crash::{ExitLog, TAIL_LABEL};
 use trialnet_model::record::process::START_MARKER;
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::sync::lock;

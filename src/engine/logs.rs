@@ -13,7 +13,7 @@ use trialnet_chain::Chain;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::InfraError;
 use trialnet_model::plan::command::ExecOutput;
-use trialnet_model::plan::secrets::{self, Secrets};
+use trialnet_secrets::{self as secrets, Secrets};
 use trialnet_model::record::Record;
 use trialnet_model::record::assertions;
 use trialnet_model::series::{Counter, Series};

@@ -89,7 +89,7 @@ impl Network {
             let endpoint = access::endpoint(&ops.nodes, &engine, &service.name, base, Variables::default());
             let probe = ServiceProbe {
                 ready: service.ready.clone(),
-                secrets: trialnet_model::plan::secrets::current(),
+                secrets: trialnet_secrets::current(),
                 connection: http.connect(endpoint, RPC_TIMEOUT),
                 variables: (NetworkVariables::new(chain, &plan, &addresses, &outputs).shared)
                     .with_service(&service.name),

@@ -20,7 +20,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::inputs::Difference;
 use trialnet_model::plan::overrides::ProcessSettings;
-use trialnet_model::plan::secrets::saved::restore_outputs;
+use trialnet_secrets::saved::restore_outputs;
 use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{Query, Record};

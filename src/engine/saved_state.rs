@@ -9,16 +9,17 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
+use trialnet_files::archive::Selection;
 use trialnet_chain::{Chain, HOME};
 use trialnet_judge::Judge;
 use trialnet_model::Plan;
 use trialnet_model::definition::spec::{Content, File, NodeSpec, WritePolicy};
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_model::files::archive::Selection;
-use trialnet_model::files::progress::Progress;
+use trialnet_files::archive::Selection;
+use trialnet_files::progress::Progress;
 use trialnet_model::plan::data::DataDirectory;
-use trialnet_model::plan::secrets::saved;
+use trialnet_secrets::saved;
 use trialnet_model::stored::Versioned;
 use trialnet_state::{
     MANIFEST, Manifest, SavedFiles, find_rendered_genesis, hash_copied_genesis, identify_accounts, saved_paths,
@@ -192,7 +193,7 @@ pub(crate) fn add_initial_data(
                 Entry::Occupied(entry) => PathBuf::clone(entry.get()),
                 Entry::Vacant(entry) => {
                     let path = archive_path(scratch, &spec.name);
-                    pack(&DataDirectory::select_files(from)?, to, &path)?;
+                    pack(&Selection::of_directory(from)?, to, &path)?;
                     entry.insert(path).clone()
                 }
             },

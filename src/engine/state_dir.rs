@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
-use trialnet_model::files::archive;
+use trialnet_files::archive;
 use trialnet_model::{Ms, NodeName};
 use trialnet_state::{Manifest, Session, StateDir};
 use trialnet_tasks::join_all;

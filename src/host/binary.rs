@@ -5,6 +5,7 @@ mod version;
 
 use std::path::{Path, PathBuf};
 
+use crate::downloads;
 use trialnet_model::list;
 use trialnet_model::plan::binary::{Download, split_version};
 
@@ -23,7 +24,7 @@ const MAX_LISTED: usize = 10;
 /// A clause that says what is missing, and what was found instead.
 pub fn find_program(binary: &str, download: Option<&Download>) -> Result<PathBuf, String> {
     if let Some(download) = download {
-        let entry = download.cache_entry().filter(|entry| entry.is_dir());
+        let entry = downloads::cache_entry(download).filter(|entry| entry.is_dir());
         let entry = entry.ok_or_else(|| format!("{} is not in the cache", download.url))?;
         return find_in_download(&entry, download);
     }
@@ -104,8 +105,9 @@ pub fn find_binary(binary: &str) -> Option<PathBuf> {
         return std::path::absolute(binary).ok().filter(|path| is_executable(path));
     }
     let path = std::env::var_os("PATH")?;
+    // An entry may be relative, and a node starts in another directory.
     std::env::split_paths(&path)
-        .map(|dir| dir.join(binary))
+        .filter_map(|dir| std::path::absolute(dir.join(binary)).ok())
         .find(|path| is_executable(path))
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 
 /// Returns `error`, unless it says that a file does not exist.
 ///

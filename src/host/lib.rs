@@ -2,13 +2,15 @@
 //! runs on it.
 
 pub mod binary;
+pub mod downloads;
+pub mod env;
 pub mod files;
 pub mod process_table;
 pub mod registry;
 pub mod resources;
 
 /// The environment variable that holds the run ID in every process of a run. Used to find leftover processes.
-pub const RUN_VARIABLE: &str = trialnet_model::env::RUN;
+pub const RUN_VARIABLE: &str = env::RUN;
 
 /// The environment variable that names the node to which a process belongs.
 pub const NODE_VARIABLE: &str = "TRIALNET_NODE";

@@ -10,9 +10,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::Ms;
-use trialnet_model::env::STATE_DIR;
+use crate::env::STATE_DIR;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 
 use crate::files::{self, ignore_not_found};
 use crate::process_table::{self, ProcessId};

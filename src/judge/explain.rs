@@ -4,7 +4,7 @@
 use trialnet_model::Ms;
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
 use trialnet_model::duration::format_duration;
-use trialnet_model::record::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
+use trialnet_logs::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{Class, ExcuseReport, Finding};
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde_json::Value;
-use trialnet_model::env;
+use trialnet_host::env;
 
 use crate::command::{CommandError, Invocation};
 

@@ -27,9 +27,10 @@ pub(crate) use inspect::read_entry_point;
 use itertools::Itertools as _;
 pub use load::{check_loading, copy_from_host, load};
 use sha2::{Digest as _, Sha256};
+use trialnet_host::downloads;
 use trialnet_host::binary::{AGENT_PATH, find_program};
 use trialnet_model::definition::spec::Program;
-use trialnet_model::env::XDG_CACHE_HOME;
+use trialnet_host::env::XDG_CACHE_HOME;
 use trialnet_model::error::{BoxError, InfraCode, InfraError};
 
 /// The registry name in the images that trialnet builds. It does not exist, so the images cannot be pulled.
@@ -141,7 +142,7 @@ pub(crate) fn from_binaries(exe: &Path, programs: &[Program]) -> Result<BuiltIma
             let path = find_program(binary, download.as_deref());
             let path = path.map_err(|problem| InfraError::new(InfraCode::BinaryNotFound, problem))?;
             let in_cache = download.as_ref().and_then(|download| {
-                let relative = path.strip_prefix(download.cache_entry()?).ok()?;
+                let relative = path.strip_prefix(downloads::cache_entry(download)?).ok()?;
                 Some(download.cache_entry_in(CACHE_DIR.as_ref()).join(relative))
             });
             others.insert(in_cache.unwrap_or_else(|| Path::new(BIN_DIR).join(binary)), path);

@@ -25,7 +25,7 @@ use kube::{Client, Config};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tower::{BoxError, ServiceBuilder};
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::error::{InfraCode, InfraError, with_causes};
 use trialnet_tasks as tasks;
 

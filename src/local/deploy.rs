@@ -15,7 +15,7 @@ use trialnet_model::Plan;
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
 use trialnet_tasks::try_join_all;
 

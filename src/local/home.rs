@@ -8,7 +8,7 @@ use trialnet_host::binary::{find_program, is_executable};
 use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
 use trialnet_model::definition::spec::{Content, File, NodeSpec, Program};
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 
 /// Checks that trialnet's own executable and the binaries of all components exist.
 ///

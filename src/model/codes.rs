@@ -1,4 +1,4 @@
-//! The catalog of error and finding codes, with the explanations that `trialnet explain` shows.
+//! The catalog of error and finding codes. Their explanations are in `report/explanations.toml`.
 //!
 //! Each module defines its own codes; `catalog` collects them.
 
@@ -12,5 +12,5 @@ pub use catalog::{all, find};
 pub use findings::{Dependency, FindingCode};
 pub use infra::InfraCode;
 
-/// A code, its one-line title, and an explanation with the remedy.
-pub type Code = (&'static str, &'static str, &'static str);
+/// A code and its one-line title.
+pub type Code = (&'static str, &'static str);

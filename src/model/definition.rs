@@ -4,13 +4,14 @@
 
 pub mod query;
 pub mod spec;
+pub mod template_text;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::definition::query::{Queries, Query};
-use crate::files::template_text::TemplateText;
+use crate::definition::template_text::TemplateText;
 use crate::plan::binary::Download;
 use crate::plan::command::CommandLine;
 use crate::plan::inputs::{Operation, OperationKind};

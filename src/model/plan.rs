@@ -14,7 +14,6 @@ pub mod membership;
 pub(crate) mod network;
 pub mod networks;
 pub mod overrides;
-pub mod secrets;
 pub mod sent;
 pub mod service;
 pub(crate) mod step;
@@ -180,6 +179,12 @@ pub struct StepQuorum {
 }
 
 impl Plan {
+    /// Returns the names of the environment variables that hold the scenario's secret parameters.
+    #[must_use]
+    pub const fn secret_variables(&self) -> &BTreeSet<String> {
+        &self.kubernetes.secret_variables
+    }
+
     /// Returns the position of the node `name` in `network.nodes`; `None` if there is no such node.
     #[must_use]
     pub fn node_index(&self, name: &str) -> Option<usize> {

@@ -5,7 +5,6 @@
 //! again gives the same verdict. Unchanged samples are written only once per second, as a heartbeat.
 
 pub mod assertions;
-pub mod crash;
 pub mod evidence;
 pub mod exhaustion;
 pub mod input;

@@ -19,7 +19,7 @@ use memchr::memmem::Finder;
 use memchr::{memchr, memrchr};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use trialnet_model::plan::secrets::Secrets;
+use trialnet_secrets::Secrets;
 use trialnet_model::record::Record;
 use trialnet_model::record::reading::compile_regex;
 use trialnet_model::{LogPattern, Ms, NodeName};
@@ -451,7 +451,7 @@ fn excerpt(line: &[u8], end: usize) -> String {
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
-    use trialnet_model::plan::secrets::Secret;
+    use trialnet_secrets::Secret;
 
     use super::*;
 

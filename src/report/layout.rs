@@ -107,7 +107,7 @@ impl RunDirError {
     /// Returns help text that explains the error and how to fix it.
     #[must_use]
     pub fn help(&self) -> &'static str {
-        trialnet_model::codes::find(self.code()).map_or("", |(_, _, text)| text)
+        crate::explanations::explanation_of(self.code())
     }
 }
 

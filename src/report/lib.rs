@@ -6,6 +6,7 @@ mod checks;
 pub mod compare;
 pub mod describe;
 pub mod exit;
+pub mod explanations;
 pub mod exploration;
 pub mod finding;
 mod html;

@@ -18,9 +18,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use anstream::{AutoStream, ColorChoice};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::error::with_causes;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
 
 use crate::text::prefixed;

@@ -19,7 +19,8 @@ use trialnet_model::{
     Action, BackendKind, Capability, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction,
     Removal, ScenarioPlan, Start, quorum,
 };
-use trialnet_model::{Ms, env};
+use trialnet_host::env;
+use trialnet_model::{Ms};
 use trialnet_state::StateDir;
 
 use crate::options::RunOptions;

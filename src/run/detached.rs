@@ -20,7 +20,7 @@ use trialnet_control::{LiveRun, RunHandle};
 use trialnet_engine::Cancel;
 use trialnet_host::process_table::ProcessId;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
-use trialnet_model::plan::secrets::{self, Secrets};
+use trialnet_secrets::{self as secrets, Secrets};
 use trialnet_model::record::{Event, Record, json_line};
 use trialnet_model::{Ms, ScenarioPlan};
 use trialnet_report::exit;

@@ -16,7 +16,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use toml_edit::Table;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::files::text::normalize;
+use trialnet_files::text::normalize;
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::{Action, Condition, Ms, Plan, Step};
 

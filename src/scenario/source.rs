@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trialnet_model::files::text;
+use trialnet_files::text;
 
 use crate::diag::{Diagnostics, Problem, SourceFile, Span};
 use crate::raw::At;

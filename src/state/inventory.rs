@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use trialnet_chain::{Chain, HOME};
 use trialnet_model::Plan;
-use trialnet_model::files::confined::{ConfinedDir, quote};
+use trialnet_files::confined::{ConfinedDir, quote};
 use trialnet_model::stored::Versioned;
 
 use crate::{Manifest, StateDir};

@@ -19,9 +19,9 @@ use sha2::{Digest as _, Sha256};
 use trialnet_chain::{Chain, HOME};
 use trialnet_model::Plan;
 use trialnet_model::definition::spec::JobOutput;
-use trialnet_model::files::archive::{self, Selection, reject};
-use trialnet_model::files::confined::ConfinedDir;
-use trialnet_model::files::text;
+use trialnet_files::archive::{self, Selection, reject};
+use trialnet_files::confined::ConfinedDir;
+use trialnet_files::text;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError};
 

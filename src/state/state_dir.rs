@@ -22,8 +22,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trialnet_chain::HOME;
-use trialnet_model::files::confined::ConfinedDir;
-use trialnet_model::files::text;
+use trialnet_files::confined::ConfinedDir;
+use trialnet_files::text;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError, Versioned};
 

@@ -18,7 +18,8 @@ use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Object, ObjectRepr, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, State, UndefinedBehavior, Value};
 use serde_json::Value as Json;
-use trialnet_model::files::template_text::TemplateText;
+use trialnet_files::template_text;
+use trialnet_model::definition::template_text::TemplateText;
 use trialnet_model::kubernetes::objects::{Change, Release};
 use trialnet_model::plan::command::{CommandLine, ExecOutput};
 
@@ -227,7 +228,7 @@ impl Variables {
     /// # Errors
     /// As [`Self::render`], or if the file cannot be read.
     pub fn render_text(&self, template: &TemplateText) -> Result<String, TemplateError> {
-        self.render(template.read().map_err(TemplateError::new)?)
+        self.render(template_text::read(template).map_err(TemplateError::new)?)
     }
 
     /// Renders every string in a JSON value. A string that is exactly one `{{ expression }}` becomes the expression's

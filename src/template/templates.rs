@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use serde_json::{Value as Json, json};
+use trialnet_files::template_text;
 use trialnet_model::Step;
 use trialnet_model::definition::{Definition, FileSource};
-use trialnet_model::files::template_text::TemplateText;
+use trialnet_model::definition::template_text::TemplateText;
 use trialnet_model::kubernetes::objects::Change;
 
 use crate::syntax::Reads;
@@ -75,7 +76,7 @@ impl<'a> Templates<'a> {
     /// Adds a template if it is a file on the host, of which JSON has only the path.
     fn add_file(&mut self, template: &'a TemplateText) {
         if let TemplateText::File(_) = template
-            && let Ok(text) = template.read()
+            && let Ok(text) = template_text::read(template)
         {
             self.0.push(text.into());
         }

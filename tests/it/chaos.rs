@@ -44,7 +44,7 @@ fn scenario_dir(bug: bool) -> tempfile::TempDir {
 /// A command without `TRIALNET_SEED`, which would override the seed in a shrunk scenario.
 fn trialnet(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = support::trialnet(dir);
-    command.args(arguments).env_remove(trialnet_model::env::SEED);
+    command.args(arguments).env_remove(trialnet_host::env::SEED);
     command
 }
 

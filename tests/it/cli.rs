@@ -39,7 +39,7 @@ fn help_matches_the_snapshots() {
     // This help text shows the current value of `TRIALNET_SEED`.
     let dir = tempfile::tempdir().unwrap();
     let mut command = trialnet(dir.path());
-    command.env_remove(trialnet_model::env::SEED).env_remove("COLUMNS");
+    command.env_remove(trialnet_host::env::SEED).env_remove("COLUMNS");
     let output = command.args(["run", "--help"]).output().unwrap();
     insta::assert_snapshot!("run-help", transcript(&output));
 }

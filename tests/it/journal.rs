@@ -85,7 +85,7 @@ mod gate {
             let mut command = support::trialnet(&project.path(""));
             command
                 .current_dir(project.path(dir))
-                .env_remove(trialnet_model::env::SEED);
+                .env_remove(trialnet_host::env::SEED);
             capture(command.args(line.split(' ')), 100)
         };
         run_in("ci", "run tests/a.toml --set check=./check --seed 7 --dir ../artifact");

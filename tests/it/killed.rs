@@ -574,7 +574,7 @@ mod gate {
         // Simulates a process of the run that has left its process group and so survives the local supervisor.
         let mut escaped = Command::new("sleep")
             .arg("300")
-            .env(trialnet_model::env::RUN, entry["run"].as_str().unwrap())
+            .env(trialnet_host::env::RUN, entry["run"].as_str().unwrap())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()

@@ -181,7 +181,7 @@ fn every_code_is_covered_by_an_invalid_file() {
         .collect();
     let uncovered: Vec<&str> = trialnet_model::codes::scenario::CODES
         .iter()
-        .map(|(code, _, _)| *code)
+        .map(|(code, _)| *code)
         // Only a step that is sent to a run gets this code.
         .filter(|code| *code != trialnet_model::codes::scenario::NOT_PREPARED)
         .filter(|code| !shown.contains(code))

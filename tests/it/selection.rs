@@ -34,7 +34,7 @@ fn project() -> tempfile::TempDir {
 #[track_caller]
 fn document(dir: &Path, line: &str, exit_code: i32) -> Value {
     let mut command = support::trialnet(dir);
-    command.env_remove(trialnet_model::env::SEED);
+    command.env_remove(trialnet_host::env::SEED);
     let output = command.args(line.split(' ')).arg("--json").output().unwrap();
     assert_eq!(output.status.code(), Some(exit_code), "{line}: {output:?}");
     serde_json::from_slice(&output.stdout).unwrap()

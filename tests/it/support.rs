@@ -8,7 +8,7 @@ use std::process::Command;
 
 use rand::SeedableRng as _;
 use rand_chacha::ChaCha8Rng;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::verdict::Verdict;
 use trialnet_scenario::{Diagnostics, LoadedScenario, Options, load_all_text, single_run};
 pub(crate) use trialnet_testutil::suite::{is_full_suite, one_in, repetitions, seed};

@@ -1,6 +1,6 @@
 //! Sizes generated tests: a small, seeded part in the unit tier and the gate, and all of it in the full suite.
 
-use trialnet_model::env;
+use trialnet_host::env;
 
 /// The seed of every random choice unless `TRIALNET_SEED` is set.
 const DEFAULT_SEED: u64 = 1;

@@ -7,7 +7,7 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::volume::{Damage, Digest};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 
 use super::snapshots::NOT_DATA;
 

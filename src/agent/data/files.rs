@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest as _, Sha256};
 use trialnet_host::files::write_atomically;
 use trialnet_model::definition::spec::WritePolicy;
-use trialnet_model::files::confined::{ConfinedDir, ESCAPE};
+use trialnet_files::confined::{ConfinedDir, ESCAPE};
 
 /// The directory in a volume that has the checksum of each file of [`WritePolicy::IfChanged`], as it was written. It is
 /// saved and wiped with those files.

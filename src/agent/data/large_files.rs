@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 use trialnet_model::definition::spec::{Content, WritePolicy};
-use trialnet_model::files::archive;
-use trialnet_model::files::confined::ConfinedDir;
-use trialnet_model::files::progress::Progress;
+use trialnet_files::archive;
+use trialnet_files::confined::ConfinedDir;
+use trialnet_files::progress::Progress;
 use trialnet_model::format_size;
 
 /// The directory for large files in a pod's first volume. Wipes and snapshots skip it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::process::Command;
 
-use trialnet_model::plan::secrets::{self, POD_PREFIX, Secret, reference, referenced_variables};
+use trialnet_secrets::{self as secrets, POD_PREFIX, Secret, reference, referenced_variables};
 
 use crate::process::launch;
 

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use trialnet_logs::crash::explain_output;
 use trialnet_model::definition::spec::{File, Job, JobOutput, WritePolicy};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 use trialnet_model::plan::command::Exit;
-use trialnet_model::plan::secrets::write_masked;
+use trialnet_secrets::write_masked;
 
 use super::{Task, TaskOutput};
 use crate::data::files;
@@ -64,7 +65,7 @@ impl TaskOutput {
             Exit::Code(_) | Exit::Signal => InfraCode::JobFailed,
         };
         let exit = last.exit.describe(job.timeout);
-        let cause = last.explain();
+        let cause = explain_output(&last);
         let key = if code == InfraCode::JobTimeout {
             " (`timeouts.start`, or the job's `timeout`)"
         } else {

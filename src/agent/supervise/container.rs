@@ -24,7 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkProbeOptions};
-use trialnet_model::record::crash::ExitLog;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::{Ms, StopLimits};
 use trialnet_tasks as tasks;
 

@@ -16,9 +16,9 @@ use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::record::crash::ExitLog;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::{Ms, StopLimits};
 
 use self::logs::Logs;
@@ -146,7 +146,7 @@ impl LocalSupervisor {
             } => return core.handle(&node, component.as_deref(), request, responder),
             LocalRequest::Claim { except } => return responder.respond(self.claim_slot(&except)),
             LocalRequest::Mask(secrets) => {
-                trialnet_model::plan::secrets::replace(secrets);
+                trialnet_secrets::replace(secrets);
                 Ok(())
             }
             LocalRequest::SyncLogs(node) => core.platform.logs.sync(&node),

@@ -13,7 +13,7 @@ use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::record::crash::ExitLog;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::{Ms, NodeName, StopLimits};
 
 use super::node::{Exit, Node, Process};

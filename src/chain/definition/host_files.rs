@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use trialnet_model::files::text;
+use trialnet_files::text;
 use trialnet_model::format_size;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_template::TemplateError;
 
 /// The most bytes that one path may hold. They are kept in memory, so that they can be restored after a wipe.

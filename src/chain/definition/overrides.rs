@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use serde_json::Value;
+use trialnet_files::template_text;
 use trialnet_model::definition::FileSource;
 use trialnet_model::definition::spec::{File, NodeSpec};
 use trialnet_model::plan::overrides::ProcessSettings;
@@ -26,7 +27,7 @@ pub fn operator_file(plan: &Plan, node: &Node, path: &str) -> Option<String> {
     let FileSource::Template(template) = layers.filter_map(|layer| layer.files.get(path)).last()? else {
         return None;
     };
-    let text = template.read().ok()?;
+    let text = template_text::read(template).ok()?;
     (!text.contains("{{") && !text.contains("{%")).then(|| text.to_owned())
 }
 

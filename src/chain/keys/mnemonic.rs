@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use bip32::XPrv;
 use bip39::{Error, Mnemonic};
 use trialnet_model::KeySeed;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
 
 use crate::keys::secp256k1::Key;

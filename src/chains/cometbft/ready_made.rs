@@ -13,7 +13,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 use trialnet_chain::{ChainError, ReadyMadeHome};
-use trialnet_model::files::text;
+use trialnet_files::text;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Ms, Plan};
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use trialnet_files::template_text;
 use trialnet_chain::accounts::COIN_TYPE;
 use trialnet_chain::genesis::path;
 use trialnet_chain::network::genesis_validators;
@@ -231,7 +232,7 @@ fn list_minimum_prices(plan: &Plan) -> Result<Vec<String>, ChainError> {
     for layer in (overrides.versions.values().chain(overrides.groups.values())).chain([&overrides.network]) {
         texts.push(layer.args.to_string());
         if let Some(FileSource::Template(template)) = layer.files.get(APP_FILE) {
-            texts.extend(template.read().map(str::to_owned));
+            texts.extend(template_text::read(template).map(str::to_owned));
         }
     }
     for line in texts

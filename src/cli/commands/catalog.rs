@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
 use trialnet_model::BackendKind;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_report::exit;
 use trialnet_report::run_dir::portable_path;
 use trialnet_report::suite::{Failure, RunIdentity, RunParameter};

@@ -5,6 +5,7 @@ use itertools::Itertools;
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{MandatoryCheck, ObligationState, Verdict};
 use trialnet_model::{Invariant, codes};
+use trialnet_report::explanations::explanation_of;
 use trialnet_report::exit;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::reference::{self, Key};
@@ -35,7 +36,8 @@ pub(super) fn run(args: &ExplainArgs, ui: &Ui) -> Result {
 }
 
 fn explain(name: &str, width: usize) -> Result<String> {
-    if let Some((code, title, text)) = codes::find(name) {
+    if let Some((code, title)) = codes::find(name) {
+        let text = explanation_of(code);
         let heading = format_paragraph(&format!("{code}: {title}"), 0, width).replacen(code, &paint::bold(code), 1);
         return Ok(format!("{heading}\n\n{}", format_paragraph(text, 0, width)));
     }
@@ -143,7 +145,7 @@ fn describe_shared_key(name: &str, keys: &[&Key], width: usize) -> String {
 }
 
 fn list_names(width: usize) -> String {
-    let codes = codes::all().map(|(code, title, _)| (code, title)).collect_vec();
+    let codes = codes::all().map(|(code, title)| (code, title)).collect_vec();
     let mut sections: Vec<_> = format_section("Codes", &codes, width).into_iter().collect();
     for (title, table) in [
         ("Top-level keys", None),

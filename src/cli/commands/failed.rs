@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_report::exit;
 use trialnet_report::layout::{PLAN, RunDirError};
 use trialnet_report::run_dir::{RUNS, portable_path};

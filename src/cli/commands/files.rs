@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fs_err as fs;
 use itertools::Itertools;
-use trialnet_model::files::text::{self, MAX_TOML};
+use trialnet_files::text::{self, MAX_TOML};
 use trialnet_report::layout;
 use trialnet_report::layout::{JOURNAL, SUITE_INDEX, SUITE_MANIFEST};
 

@@ -7,8 +7,9 @@ use std::path::PathBuf;
 use clap::{Args, ValueHint};
 use itertools::Itertools;
 use trialnet_model::quorum::ExpectedLiveness;
+use trialnet_host::env;
 use trialnet_model::{
-    Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScenarioPlan, ScheduledFault, Start, Step, count, env,
+    Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScenarioPlan, ScheduledFault, Start, Step, count,
 };
 use trialnet_report::describe::{describe_clusters, describe_fault, describe_step, describe_when, title};
 use trialnet_report::exit;

@@ -14,7 +14,8 @@ use trialnet_kubernetes::objects::{Image, Options, RunScope};
 use trialnet_kubernetes::{node_agents, objects};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, PullPolicy, ScenarioPlan, env};
+use trialnet_host::env;
+use trialnet_model::{BackendKind, Ms, NodeName, Plan, Provider, PullPolicy, ScenarioPlan};
 use trialnet_report::exit;
 use trialnet_run::backend;
 
@@ -67,7 +68,7 @@ pub(super) async fn run(args: &RenderArgs, context: Context<'_>) -> Result<u8, C
         Some(file) => args.load.load_one(file, BackendKind::Kubernetes, args.seed, ui)?.plan,
         None => args.load.load_example(ui)?,
     };
-    trialnet_model::plan::secrets::keep_names(&plan);
+    trialnet_secrets::keep_names(&plan);
     if args.agents {
         ui.out(&render_agents(args, plan.first())?);
         return Ok(exit::PASSED);

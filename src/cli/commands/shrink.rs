@@ -99,7 +99,7 @@ pub(super) async fn run(args: &ShrinkArgs, context: Context<'_>) -> Result {
         ui.err(&format!("{} {error}", paint::warn("left behind:")));
     }
     let smallest = smallest?;
-    trialnet_model::plan::secrets::write_masked(&output, &smallest.text).usage_error(OUTPUT_HELP)?;
+    trialnet_secrets::write_masked(&output, &smallest.text).usage_error(OUTPUT_HELP)?;
     Ok(print_result(&failure, &smallest, &output, ui))
 }
 

@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
-use trialnet_model::files::archive::{Kind, Unpacker, describe_entry};
-use trialnet_model::files::confined::ConfinedDir;
-use trialnet_model::files::progress::Progress;
+use trialnet_files::archive::{Kind, Unpacker, describe_entry};
+use trialnet_files::confined::ConfinedDir;
+use trialnet_files::progress::Progress;
 use trialnet_model::plan::binary::Download;
 
 /// The first bytes of an ELF file, a script, a 64-bit Mach-O file and a universal Mach-O file.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use trialnet_files::template_text;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::kubernetes::objects::Change;
 use trialnet_model::kubernetes::yaml;
@@ -25,7 +26,7 @@ impl ReleaseValues {
             let mut values = self.0.get(&release.name).cloned().unwrap_or_default();
             for file in std::mem::take(&mut release.values_files) {
                 let failure = "cannot read a values file";
-                let text = file.read().context(InfraCode::Helm, failure)?;
+                let text = template_text::read(file).context(InfraCode::Helm, failure)?;
                 let document = yaml::parse_document(text).context(InfraCode::Helm, failure)?;
                 // A file with only comments sets nothing.
                 if document.is_object() {
@@ -61,7 +62,7 @@ fn merge(values: &mut Value, later: Value) {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use trialnet_model::files::template_text::TemplateText;
+    use trialnet_model::definition::template_text::TemplateText;
     use trialnet_model::kubernetes::objects::Release;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! The readiness checks of services.
 
 use trialnet_model::definition::query::Request;
-use trialnet_model::plan::secrets::Secrets;
+use trialnet_secrets::Secrets;
 use trialnet_model::plan::service::{Readiness, Service};
 use trialnet_model::record::RpcFailure::{Broken, InvalidResponse, Timeout};
 use trialnet_model::record::process::START_MARKER;

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
+use trialnet_logs::crash::explain_output;
 use trialnet_backend::unsupported;
 use trialnet_chain::{ChainError, HOME, parse_messages};
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
-use trialnet_model::files::text;
+use trialnet_files::text;
 use trialnet_model::plan::command::Exit;
 use trialnet_model::{Messages, Node};
 use trialnet_template::Variables;
@@ -58,7 +59,7 @@ impl MessageEncoder {
         let output = network.exec(node, &component, &exec).await?;
         if output.exit != Exit::Code(0) {
             let exit = output.exit.describe(exec.timeout);
-            let cause = output.explain();
+            let cause = explain_output(&output);
             let message = format!("the chain's binary cannot encode the message: it {exit}{cause}");
             return Err(InfraError::new(InfraCode::InvalidTx, message));
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
+use trialnet_logs::crash::explain_output;
 use trialnet_backend::ProcessOp;
 use trialnet_chain::definition::service::render_service;
 use trialnet_model::NodeName;
@@ -89,7 +90,7 @@ impl Services {
                     "the setup command `{}` {}{}",
                     format_command(&exec.args),
                     output.exit.describe(exec.timeout),
-                    output.explain()
+                    explain_output(&output)
                 );
                 return Err(InfraError::new(InfraCode::ServiceNotReady, message).on_node(name));
             }

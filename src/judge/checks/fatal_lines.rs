@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::assertions;
-use trialnet_model::record::crash::FATAL_LINE_LABEL;
+use trialnet_logs::crash::FATAL_LINE_LABEL;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Capability, Condition, Invariant, LogPattern, Ms, Window};

@@ -28,8 +28,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::data::files::log_path;
 use trialnet_model::error::InfraError;
-use trialnet_model::plan::secrets;
-use trialnet_model::record::crash::ExitLog;
+use trialnet_secrets as secrets;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::sync::lock;
 use trialnet_tasks as tasks;
 

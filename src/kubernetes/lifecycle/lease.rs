@@ -16,7 +16,8 @@ use k8s_openapi::api::networking::v1::IPAddress;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{Ms, env};
+use trialnet_host::env;
+use trialnet_model::{Ms};
 
 use crate::api::{Api, Cause, Failure, access, is_terminating};
 use crate::objects::lease::DEFAULT_EXPIRY;

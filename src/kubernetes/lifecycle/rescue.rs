@@ -17,7 +17,7 @@ use trialnet_agent::supervise::protocol::{ProcessState, SupervisorRequest};
 use trialnet_agent::wire::{self, Connection};
 use trialnet_model::error::{BoxError, InfraCode};
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_model::files::archive;
+use trialnet_files::archive;
 use trialnet_model::{NodeName, StopLimits};
 use trialnet_state::StateDir;
 use trialnet_tasks::join_all;

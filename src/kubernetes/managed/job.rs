@@ -18,7 +18,7 @@ use trialnet_agent::wire::{self, Connection};
 use trialnet_model::definition::spec::{Job, JobOutput, Program};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
-use trialnet_model::record::crash::ExitLog;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::sync::lock;
 
 use crate::api::port_forward;

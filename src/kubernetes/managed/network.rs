@@ -480,7 +480,7 @@ impl Nodes for Network {
             // A container has only the secret parameters of its own process.
             let mut exec = exec.clone();
             for value in exec.env.values_mut() {
-                *value = trialnet_model::plan::secrets::insert_variables(value);
+                *value = trialnet_secrets::insert_variables(value);
             }
             supervisor.exec(&exec).await.map_err(|error| error.on_node(node))
         })

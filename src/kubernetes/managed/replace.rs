@@ -21,7 +21,7 @@ use trialnet_model::Removal;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
 
 use super::network::{Network, Node};

@@ -11,7 +11,7 @@ use trialnet_agent::data::large_files::{self, CHUNK, STALL_TIMEOUT};
 use trialnet_model::containers::RECEIVE;
 use trialnet_model::definition::spec::{Content, File, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::files::progress::Progress;
+use trialnet_files::progress::Progress;
 
 use crate::api::port_forward;
 use crate::api::watch::Pod;

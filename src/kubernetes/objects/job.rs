@@ -9,7 +9,7 @@ use trialnet_agent::runner::{self, JobSpec, Task};
 use trialnet_host::binary::AGENT_PATH;
 use trialnet_model::definition::spec::{Job, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::plan::secrets::POD_PREFIX;
+use trialnet_secrets::POD_PREFIX;
 
 use super::files::MAX_OBJECT_BYTES;
 use super::{Image, Manifest, Options, label_value, meta, node_meta, parameters, pod};

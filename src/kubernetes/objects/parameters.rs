@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::ByteString;
 use serde_json::{Value, json};
-use trialnet_model::plan::secrets::referenced_variables;
+use trialnet_secrets::referenced_variables;
 
 use super::Options;
 

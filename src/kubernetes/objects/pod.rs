@@ -12,7 +12,7 @@ use trialnet_host::binary::AGENT_PATH;
 use trialnet_model::containers::{INSTALL, RECEIVE};
 use trialnet_model::definition::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::error::InfraError;
-use trialnet_model::plan::secrets::POD_PREFIX;
+use trialnet_secrets::POD_PREFIX;
 use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
 
 use super::files::{MountedFiles, large_files_directory, spec_file};

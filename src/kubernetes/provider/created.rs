@@ -12,7 +12,8 @@ use kube::api::ListParams;
 use kube::config::Kubeconfig;
 use tokio::time::Instant;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_model::{Kubernetes, Provider, env};
+use trialnet_host::env;
+use trialnet_model::{Kubernetes, Provider};
 
 use super::{Cluster, Flags};
 use crate::command::{CommandError, Invocation};

@@ -19,7 +19,7 @@ pub fn all() -> impl Iterator<Item = &'static Code> {
 /// Returns the catalog entry of a code such as `safety/fork`; `None` if the code is unknown.
 #[must_use]
 pub fn find(code: &str) -> Option<&'static Code> {
-    all().find(|(known, _, _)| *known == code)
+    all().find(|(known, _)| *known == code)
 }
 
 #[cfg(test)]
@@ -29,9 +29,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_unique_and_documented() {
+    fn codes_are_unique_and_have_titles() {
         let mut codes = BTreeSet::new();
-        for (code, title, text) in all() {
+        for (code, title) in all() {
             assert!(codes.insert(code), "{code} is defined twice");
             assert!(code.contains('/'), "{code} has no category prefix");
             assert!(
@@ -39,7 +39,6 @@ mod tests {
                 "{code}: title of {} characters",
                 title.len()
             );
-            assert!(text.len() > 15, "{code}: the explanation is too short");
         }
     }
 

@@ -5,45 +5,26 @@ use super::Code;
 pub(super) const CODES: &[Code] = &[
     (
         "run-dir/missing",
-        "the run directory does not exist",
-        "A run prints the path of its directory at the end; by default it is under .trialnet/runs.",
-    ),
+        "the run directory does not exist"),
     (
         "run-dir/exists",
-        "the directory for a new run is not empty",
-        "Trialnet never overwrites an earlier run. Pass another --dir, or remove the directory.",
-    ),
+        "the directory for a new run is not empty"),
     (
         "run-dir/no-plan",
-        "the run directory has no plan.json",
-        "The directory was not written by trialnet, or the run ended before its plan was saved. It cannot be judged; \
-         run the scenario again.",
-    ),
+        "the run directory has no plan.json"),
     (
         "run-dir/bad-plan",
-        "plan.json, verdict.json or the journal of a suite cannot be read",
-        "The file was modified or truncated. Run the scenario again.",
-    ),
+        "plan.json, verdict.json or the journal of a suite cannot be read"),
     (
         "run-dir/no-records",
-        "the run directory has no records.jsonl",
-        "The run ended before its first record. It cannot be judged; run the scenario again.",
-    ),
+        "the run directory has no records.jsonl"),
     (
         "run-dir/bad-record",
-        "records.jsonl or journal.jsonl contains an invalid line",
-        "Only the last line may be incomplete, which happens if trialnet is killed while writing it. Any other \
-         invalid line means that the file was modified after the run, so a verdict could not be trusted.",
-    ),
+        "records.jsonl or journal.jsonl contains an invalid line"),
     (
         "run-dir/format",
-        "the run directory has an unsupported format version",
-        "Trialnet reads what earlier releases have written, but not what later ones have. The directory is unchanged. \
-         Upgrade trialnet; the first record names the release that wrote it.",
-    ),
+        "the run directory has an unsupported format version"),
     (
         "run-dir/io",
-        "the run directory cannot be read or written",
-        "Check permissions and free disk space, or pass another --dir.",
-    ),
+        "the run directory cannot be read or written"),
 ];

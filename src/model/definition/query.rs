@@ -138,10 +138,19 @@ pub struct Query {
     pub pointer: String,
 }
 
-/// Writes the request, and the pointer after a `#`.
+/// Writes the request with the parameters of a JSON-RPC call, and the pointer after a `#`.
 impl std::fmt::Display for Query {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(format!("{}#{}", self.request, self.pointer).trim_end_matches('#'))
+        write!(f, "{}", self.request)?;
+        if let Operation::JsonRpc { params, .. } = &self.request.operation
+            && params.as_array().is_none_or(|list| !list.is_empty())
+        {
+            f.write_str(&crate::abbreviate(&params.to_string()))?;
+        }
+        if !self.pointer.is_empty() {
+            write!(f, "#{}", self.pointer)?;
+        }
+        Ok(())
     }
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// Defines the misbehaviors, their parameters and their `trialnet explain` texts from one list.
 macro_rules! misbehaviours {
-    ($($what:ident = $name:literal, $value:expr, $peers:ident, $byzantine:literal, $title:literal, $text:literal;)*) => {
+    ($($what:ident = $name:literal, $value:expr, $peers:ident, $byzantine:literal, $title:literal;)*) => {
         /// A kind of misbehavior.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Misbehaviour {
@@ -23,8 +23,8 @@ macro_rules! misbehaviours {
         /// All misbehaviors.
         pub const ALL: &[Misbehaviour] = &[$(Misbehaviour::$what),*];
 
-        /// The `trialnet explain` entries of all misbehaviors: code, title and text.
-        pub const CODES: &[(&str, &str, &str)] = &[$((concat!("misbehave/", $name), $title, $text)),*];
+        /// The code and the title of each misbehavior.
+        pub const CODES: &[crate::codes::Code] = &[$((concat!("misbehave/", $name), $title)),*];
 
         impl Misbehaviour {
             /// Returns the name used in a [`Spec`].
@@ -57,149 +57,86 @@ macro_rules! misbehaviours {
 misbehaviours! {
     // Consensus.
     StallAsProposer = "stall-as-proposer", Value::None, Forbidden, false,
-        "the node never proposes in its turn, but votes normally",
-        "Each of the node's turns to propose costs the other validators a round. One such node slows the chain down \
-         but violates no invariant.";
+        "the node never proposes in its turn, but votes normally";
     Silent = "silent", Value::None, Forbidden, true,
-        "the node neither signs nor sends votes, but still proposes and follows the chain",
-        "The node's voting power is missing as if it were down. If a third or more of the power is silent, the chain \
-         halts, which is reported as `liveness/stall`.";
+        "the node neither signs nor sends votes, but still proposes and follows the chain";
     WithholdVotes = "withhold-votes", Value::None, Required, true,
-        "the node withholds its votes from the named peers; other peers do not forward them",
-        "`withhold-votes:validator-1+validator-2`. The named peers see less voting power than actually voted. They \
-         sync the blocks from other nodes a little later.";
+        "the node withholds its votes from the named peers; other peers do not forward them";
     WithholdProposals = "withhold-proposals", Value::None, Required, false,
-        "the node withholds its proposals from the named peers; other peers do not forward them",
-        "`withhold-proposals:validator-1`. The named peers vote nil whenever this node proposes, and sync the blocks \
-         from other nodes afterwards.";
+        "the node withholds its proposals from the named peers; other peers do not forward them";
     DelayVotes = "delay-votes", Value::Time(Duration::from_millis(300)), Allowed, false,
-        "the node delays its votes to all peers or to the named ones",
-        "`delay-votes=300ms`, `delay-votes=1s:validator-1`. Blocks are slower whenever the node's vote is needed.";
+        "the node delays its votes to all peers or to the named ones";
     DelayProposals = "delay-proposals", Value::Time(Duration::from_millis(300)), Allowed, false,
-        "the node delays its proposals to all peers or to the named ones",
-        "`delay-proposals=300ms`. If the delay exceeds the propose timeout, each of the node's turns to propose costs \
-         a round.";
+        "the node delays its proposals to all peers or to the named ones";
     EquivocateVotes = "equivocate-votes", Value::None, Allowed, true,
-        "the node votes for the block, but sends nil votes to the named peers or to every second peer",
-        "Honest nodes detect the conflicting votes and log \"voted twice\". With less than a third of the power, the \
-         node cannot violate safety, but the chain may need more rounds.";
+        "the node votes for the block, but sends nil votes to the named peers or to every second peer";
     EquivocateProposals = "equivocate-proposals", Value::None, Allowed, false,
-        "the node proposes a different block to the named peers or to every second peer",
-        "The votes are split whenever this node proposes, which may cost a round. With less than a third of the power, \
-         the node cannot violate safety.";
+        "the node proposes a different block to the named peers or to every second peer";
     BadBlock = "bad-block", Value::None, Forbidden, false,
-        "the node proposes blocks whose transactions do not match their headers",
-        "Honest nodes vote nil, and the next proposer's block is committed a round later.";
+        "the node proposes blocks whose transactions do not match their headers";
     BadAppHash = "bad-app-hash", Value::None, Forbidden, false,
-        "the node proposes blocks with a wrong application hash",
-        "Honest nodes vote nil, and the next proposer's block is committed a round later.";
+        "the node proposes blocks with a wrong application hash";
     Diverge = "diverge", Value::None, Forbidden, true,
-        "the node's application state diverges, so it rejects the other nodes' blocks",
-        "Simulates a nondeterministic application. It is reported as `safety/app-state` at the height where it began, \
-         and then as `liveness/lag`.";
+        "the node's application state diverges, so it rejects the other nodes' blocks";
     Fork = "fork", Value::None, Required, false,
-        "the node colludes with the other forking nodes to make the named peers commit a different block",
-        "`fork:validator-2@8`. Causes a committed fork. The colluding nodes need more than a third of the power, and \
-         more than two thirds together with either the named peers or the remaining nodes. All nodes must be linked to \
-         one another. The named peers receive the other block in the first turn of a colluding node after the height. \
-         They can then no longer follow the chain and report a different block than the rest, which is reported as \
-         `safety/fork`.";
+        "the node colludes with the other forking nodes to make the named peers commit a different block";
     CommitAlone = "commit-alone", Value::None, Forbidden, true,
-        "the node commits blocks on its own, as if it were the only validator",
-        "The node commits blocks that no other validator voted for. This is reported as `safety/fork`, or as \
-         `safety/minority-growth` on a side of a partition that has no quorum.";
+        "the node commits blocks on its own, as if it were the only validator";
     Freeze = "freeze", Value::None, Forbidden, true,
-        "consensus and gossip stop and no messages are forwarded; the RPC still responds",
-        "The node stays at its height, which is reported as `liveness/lag`.";
+        "consensus and gossip stop and no messages are forwarded; the RPC still responds";
     Lag = "lag", Value::None, Forbidden, true,
-        "the node stops following and voting, still forwards messages, and claims not to be catching up",
-        "The node stays at its height, which is reported as `liveness/lag` regardless of the status that it claims.";
+        "the node stops following and voting, still forwards messages, and claims not to be catching up";
     Deadlock = "deadlock", Value::Pair(0, 1), Forbidden, true,
-        "consensus stops permanently once the node's links to two validators close within one second",
-        "`deadlock=1+4` names the validators by their zero-based index in the genesis. Consensus on this node stops if \
-         both validators crash at the same time; the RPC still responds.";
+        "consensus stops permanently once the node's links to two validators close within one second";
     // The content of RPC responses.
     WrongHash = "wrong-hash", Value::None, Forbidden, false,
-        "the RPC returns a wrong block hash for one height (default: the next)",
-        "Reported as `safety/fork`, or as `safety/hash-change` if the node returned the correct hash for that height \
-         before.";
+        "the RPC returns a wrong block hash for one height (default: the next)";
     WrongParent = "wrong-parent", Value::None, Forbidden, false,
-        "the RPC returns a wrong parent hash for one height (default: the next)",
-        "Reported as `safety/parent-link`.";
+        "the RPC returns a wrong parent hash for one height (default: the next)";
     AppHash = "app-hash", Value::None, Forbidden, false,
-        "the RPC returns a wrong application hash from the given height on",
-        "Reported as `safety/app-state`.";
+        "the RPC returns a wrong application hash from the given height on";
     HeightRegression = "height-regression", Value::Count(3), Forbidden, false,
-        "the RPC reports a height that is too low by the given number of blocks",
-        "`height-regression=3@20` subtracts 3 from height 20 on. Reported as `safety/height-regression`.";
+        "the RPC reports a height that is too low by the given number of blocks";
     ForgetTxs = "forget-txs", Value::None, Forbidden, false,
-        "the RPC no longer finds any transaction, by its hash or in its block",
-        "Reported as `safety/tx-lost` if this node had reported the transaction of a `tx` step as committed.";
+        "the RPC no longer finds any transaction, by its hash or in its block";
     WrongVersion = "wrong-version", Value::Token(Cow::Borrowed("0.0.0")), Forbidden, false,
-        "the RPC reports a different version",
-        "`wrong-version=1.2.3`. `expect.version` detects it.";
+        "the RPC reports a different version";
     WrongChain = "wrong-chain", Value::Token(Cow::Borrowed("another-chain")), Forbidden, false,
-        "the RPC reports a different chain ID",
-        "`wrong-chain=mainnet`. Reported as `infra/other-chain`, because the usual cause is that the address belongs \
-         to another network's node.";
+        "the RPC reports a different chain ID";
     WrongPeers = "wrong-peers", Value::Count(99), Forbidden, false,
-        "the RPC reports the given number of peers",
-        "`wrong-peers=99`. `expect.peers` detects an unexpected number.";
+        "the RPC reports the given number of peers";
     NoValidators = "no-validators", Value::None, Forbidden, false,
-        "the RPC reports an empty validator set",
-        "Reported as `liveness/invalid-response`: an empty set could not commit any block, so the response is treated \
-         as invalid.";
+        "the RPC reports an empty validator set";
     // The delivery of RPC responses.
     Hang = "hang", Value::None, Forbidden, false,
-        "the RPC accepts requests but never responds; consensus continues",
-        "Reported as `liveness/hang`.";
+        "the RPC accepts requests but never responds; consensus continues";
     SlowStart = "slow-start", Value::Time(Duration::from_secs(3)), Forbidden, false,
-        "the RPC starts listening only after the given delay",
-        "`slow-start=3s`. A network is ready only when all nodes respond, so a delay above `timeouts.start` is \
-         reported as `infra/start-timeout`.";
+        "the RPC starts listening only after the given delay";
     Garbage = "garbage", Value::None, Forbidden, false,
-        "the RPC responds with an HTML page instead of JSON",
-        "Reported as `liveness/unreachable`, because an invalid response counts as no response.";
+        "the RPC responds with an HTML page instead of JSON";
     EndlessBody = "endless-body", Value::None, Forbidden, false,
-        "the RPC sends response bodies that never end",
-        "Reported as `liveness/unreachable`. Trialnet limits the size of the responses that it reads.";
+        "the RPC sends response bodies that never end";
     HalfBody = "half-body", Value::None, Forbidden, false,
-        "the RPC closes the connection halfway through each response",
-        "Reported as `liveness/unreachable`.";
+        "the RPC closes the connection halfway through each response";
     WrongTypes = "wrong-types", Value::None, Forbidden, false,
-        "RPC responses have the right keys but values of the wrong types",
-        "Reported as `liveness/unreachable`.";
+        "RPC responses have the right keys but values of the wrong types";
     Redirect = "redirect", Value::None, Forbidden, false,
-        "the RPC responds with an HTTP redirect",
-        "Reported as `liveness/unreachable`. Trialnet does not follow redirects, because the response would come from \
-         another node.";
+        "the RPC responds with an HTTP redirect";
     // The process.
     Crash = "crash", Value::None, Forbidden, true,
-        "the process exits with code 13 when the given height is committed",
-        "Reported as `liveness/exit`. The node crashes again after each restart.";
+        "the process exits with code 13 when the given height is committed";
     CrashLoop = "crash-loop", Value::Time(Duration::from_secs(2)), Forbidden, true,
-        "the process exits with code 13 the given time after each start",
-        "`crash-loop=2s`. Reported as `liveness/exit`, as `infra/exit-at-start` before the network is ready, or as \
-         `infra/crash-loop` if the kubelet keeps restarting it.";
+        "the process exits with code 13 the given time after each start";
     IgnoreTerm = "ignore-term", Value::None, Forbidden, false,
-        "the process ignores SIGTERM and has to be killed",
-        "A `stop`, a `restart` and the end of a run kill the process after their grace period, so no process is left \
-         behind.";
+        "the process ignores SIGTERM and has to be killed";
     CrashOnTerm = "crash-on-term", Value::None, Forbidden, false,
-        "the process crashes on SIGTERM",
-        "The process exits with code 13 on SIGTERM. Its committed blocks are intact after a restart.";
+        "the process crashes on SIGTERM";
     LeakMemory = "leak-memory", Value::Count(8), Forbidden, false,
-        "the process leaks the given number of MiB with each block",
-        "`leak-memory=8`. In a container with a `memory_limit` the kernel eventually kills it, which is reported as \
-         `liveness/exit`.";
+        "the process leaks the given number of MiB with each block";
     SlowDisk = "slow-disk", Value::Time(Duration::from_millis(20)), Forbidden, false,
-        "each disk write blocks the node for the given time",
-        "`slow-disk=20ms`. A block takes about ten writes. A node that cannot keep up is reported as `liveness/lag`, \
-         and one that stops responding as `liveness/hang`.";
+        "each disk write blocks the node for the given time";
     Clock = "clock", Value::Shift(false, Duration::from_secs(3600)), Forbidden, false,
-        "the process's clock is ahead or behind by the given time",
-        "`clock=1h`, `clock=-10m`. It affects the timestamps of the blocks that the node proposes; nothing else in \
-         the chain depends on the clock.";
+        "the process's clock is ahead or behind by the given time";
 }
 
 /// Returns the `NAME` part of `NAME[=VALUE][:PEER+PEER][@HEIGHT]`, without validating it.

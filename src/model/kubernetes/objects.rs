@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::files::template_text::TemplateText;
+use crate::definition::template_text::TemplateText;
 use crate::record::reading::Predicate;
 use crate::{Capability, Ms, NodeName, Plan, Window};
 

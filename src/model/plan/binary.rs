@@ -4,8 +4,6 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::env;
-
 /// A file that is a binary, or an archive that contains one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Download {
@@ -26,18 +24,6 @@ impl Download {
     #[must_use]
     pub fn cache_entry_in(&self, cache_home: &Path) -> PathBuf {
         cache_home.join("trialnet/downloads").join(&self.sha256)
-    }
-
-    /// Like [`Self::cache_entry_in`], for the user's cache directory; `None` if there is none.
-    #[must_use]
-    pub fn cache_entry(&self) -> Option<PathBuf> {
-        Some(self.cache_entry_in(&env::cache_home()?))
-    }
-
-    /// Returns whether the download is in the user's cache.
-    #[must_use]
-    pub fn is_cached(&self) -> bool {
-        self.cache_entry().is_some_and(|entry| entry.is_dir())
     }
 
     /// Returns the last segment of the URL's path.

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::crash::{self, ExitLog};
 use crate::{Ms, NodeName, Window};
 
 /// The maximum length of an argument in a message, in characters.
@@ -165,18 +164,6 @@ impl ExecOutput {
     pub const MAX_STREAM: usize = 1 << 20;
     /// The beginning of a stream that was longer than [`Self::MAX_STREAM`].
     pub const CUT: &str = "[trialnet omitted the first ";
-
-    /// Returns the line that states why the command failed, or else its last lines, as a suffix for a message. Empty if
-    /// there was no output. Standard error takes precedence.
-    #[must_use]
-    pub fn explain(&self) -> String {
-        let logs = [&self.stderr, &self.stdout].map(|text| ExitLog::from_bytes(text.as_bytes()));
-        let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());
-        crash::explanation(
-            logs.iter().find_map(ExitLog::cause).as_deref(),
-            &tail.unwrap_or_default(),
-        )
-    }
 
     /// Formats the command `args` and its output for a log file.
     #[must_use]

@@ -1,13 +1,10 @@
 //! The data that nodes start with: the saved state of an earlier run, or a directory that another tool has made.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::files::archive::Selection;
-use crate::files::confined::ConfinedDir;
 use crate::plan::command::CommandLine;
 
 /// The sources and the destination of a network's data. All paths are absolute, and on the host.
@@ -91,16 +88,6 @@ pub struct ReadyMadeGenesis {
     pub chain_id: String,
     /// The voting power of each validator, by its public key in base64.
     pub powers: BTreeMap<String, u64>,
-}
-
-impl DataDirectory {
-    /// Lists the files to copy from the directory `from`.
-    ///
-    /// # Errors
-    /// If the directory cannot be read, or has a link that leads outside it.
-    pub fn select_files(from: &Path) -> io::Result<Selection> {
-        Selection::new(ConfinedDir::open(from)?, &[String::new()])
-    }
 }
 
 impl Data {

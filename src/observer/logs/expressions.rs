@@ -2,7 +2,7 @@
 //! masked secrets.
 
 use regex::bytes::{Regex, RegexBuilder};
-use trialnet_model::plan::secrets::{Secrets, reference, referenced_variables};
+use trialnet_secrets::{Secrets, reference, referenced_variables};
 
 use super::{MAX_MATCHES, OVERLAP, excerpt, strip_escapes};
 

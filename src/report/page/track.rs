@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use trialnet_model::histogram::Histogram;
-use trialnet_model::record::crash;
+use trialnet_logs::crash;
 use trialnet_model::record::{NodeEvent, RpcFailure, Sample};
 use trialnet_model::{Node, NodeName, Role};
 

@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::BackendKind;
-use trialnet_model::files::find_project_root;
+use trialnet_files::find_project_root;
 
 use crate::run_dir::{portable_path, relative_path};
 use crate::text::prefixed;

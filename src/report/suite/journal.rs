@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use fs_err as fs;
 use serde::{Deserialize, Serialize};
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{ReadError, Versioned};
 use trialnet_model::verdict::Report;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::record::reading::text_of;
 use trialnet_model::verdict::Report;
 use trialnet_model::{BackendKind, Plan};

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::sync::lock;
 
 use super::{PrintedError, Ui, printable};

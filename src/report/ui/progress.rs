@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use trialnet_model::files::progress::{self, Progress};
+use trialnet_files::progress::{self, Progress};
 use trialnet_model::format_size;
 
 use super::Ui;

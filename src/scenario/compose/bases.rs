@@ -6,7 +6,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::ChainSet;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::files::text::{self, MAX_TOML};
+use trialnet_files::text::{self, MAX_TOML};
 
 use super::merge::merge;
 use crate::diag::{Problem, did_you_mean};

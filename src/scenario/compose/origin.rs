@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-use trialnet_model::files::find_project_root;
+use trialnet_files::find_project_root;
 
 use crate::paths::move_paths;
 use crate::raw;

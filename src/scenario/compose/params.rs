@@ -9,7 +9,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::keys::mnemonic;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_template::Templates;
 
 use crate::diag::{Problem, Span};

@@ -5,7 +5,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::format_size;
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_template::{TemplateError, Templates, Variables};
 
 use super::params::{Values, is_identifier, to_toml};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use toml_edit::Table;
-use trialnet_model::files::find_project_root;
+use trialnet_files::find_project_root;
 
 use super::standalone::{append_table, insert_at_top};
 use crate::raw;

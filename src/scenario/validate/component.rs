@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use trialnet_files::template_text;
 use trialnet_chain::definition::host_files::{MAX_SIZE, list_files};
 use trialnet_chain::{P2P, RPC};
 use trialnet_model::Corrupt;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable, FileSource, Handshake, Port};
-use trialnet_model::files::template_text::TemplateText;
-use trialnet_model::files::text::{self, MAX_TEMPLATE, MAX_TOML};
+use trialnet_model::definition::template_text::TemplateText;
+use trialnet_files::text::{self, MAX_TEMPLATE, MAX_TOML};
 use trialnet_model::plan::binary::Download;
 use trialnet_template::{PLACEHOLDER, Variables};
 
@@ -64,7 +65,7 @@ fn include_within<'a>(path: &At<String>, limit: u64, out: &mut Reporter<'a>) -> 
 /// Reads a template for the plan, which stores only a reference to the file.
 pub(super) fn refer_to_template(path: &At<String>, out: &mut Reporter<'_>) -> Option<TemplateText> {
     let file = include_template(path, out)?;
-    Some(TemplateText::of_file(
+    Some(template_text::refer_to(
         Path::new(&to_absolute_template(path, out).value),
         file.text(),
     ))

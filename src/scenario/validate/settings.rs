@@ -125,7 +125,7 @@ fn validate_outcome(net: &CheckedNetwork, raw: Option<&At<raw::Outcome>>, out: &
     let allowed = raw.allowed_codes.iter().flat_map(|codes| codes.iter());
     let named = raw.code.iter().chain(allowed);
     for finding in named.filter(|finding| trialnet_model::codes::find(finding).is_none()) {
-        let known: Vec<&str> = trialnet_model::codes::all().map(|(code, _, _)| *code).collect();
+        let known: Vec<&str> = trialnet_model::codes::all().map(|(code, _)| *code).collect();
         let help = nearest(finding, &known).map_or_else(
             || "`trialnet explain` lists all codes".to_owned(),
             |near| format!("did you mean `{near}`?"),

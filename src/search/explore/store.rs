@@ -9,7 +9,7 @@ use std::time::Instant;
 use trialnet_model::duration::format_short;
 use trialnet_model::error::with_causes;
 use trialnet_model::plan::explore::{Entry, Failure, Reproducer};
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;

@@ -33,7 +33,8 @@ fn the_code_reference_is_current() {
     codes.sort_unstable();
     let mut body = "\n`trialnet explain CODE` prints the same texts.\n".to_owned();
     let mut family = "";
-    for (code, title, text) in codes {
+    for (code, title) in codes {
+        let text = trialnet_report::explanations::explanation_of(code);
         let (prefix, _) = code.split_once('/').unwrap();
         if std::mem::replace(&mut family, prefix) != prefix {
             writeln!(body, "\n## {prefix}").unwrap();

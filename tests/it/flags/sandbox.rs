@@ -131,7 +131,7 @@ impl Sandbox {
             .env("KUBECONFIG", project.join("kubeconfig"))
             .env("FIXTURES", fixtures().join(".."))
             // The rows state seeds, so they must not meet the random one of the full suite.
-            .env(trialnet_model::env::SEED, "1")
+            .env(trialnet_host::env::SEED, "1")
             .stdin(Stdio::null());
         shell
     }

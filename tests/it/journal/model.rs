@@ -119,7 +119,7 @@ impl World {
     fn command(&self, line: &str) -> std::process::Command {
         let mut command = support::trialnet(&self.project.path(""));
         command
-            .env_remove(trialnet_model::env::SEED)
+            .env_remove(trialnet_host::env::SEED)
             .args(line.split_whitespace());
         command
     }

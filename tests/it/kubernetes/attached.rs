@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use serde_json::Value;
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::image;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::verdict::Verdict;
 
 use super::cluster::wait_until;

@@ -19,7 +19,8 @@ use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::reaper::{Reaper, Setup};
 use trialnet_kubernetes::{gc, provider, teardown};
 use trialnet_model::record::Record;
-use trialnet_model::{Ms, env};
+use trialnet_host::env;
+use trialnet_model::{Ms};
 
 use super::opt_in::{self, cluster, tool};
 use crate::support::{self, exe, is_full_suite};

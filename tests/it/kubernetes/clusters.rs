@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use kube::ResourceExt as _;
 use serde_json::Value;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::verdict::Verdict;
 
 use super::harness::{RUN_TIMEOUT, Run};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use itertools::Itertools as _;
 use serde_json::Value;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::verdict::Verdict;
 use trialnet_scenario::fault_text;
 

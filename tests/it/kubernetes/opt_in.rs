@@ -8,7 +8,8 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::provider;
 use trialnet_kubernetes::provider::{Cluster, Flags};
-use trialnet_model::{Kubernetes, env};
+use trialnet_host::env;
+use trialnet_model::{Kubernetes};
 
 use crate::support;
 

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use rand::RngExt as _;
-use trialnet_model::env;
+use trialnet_host::env;
 
 use super::harness::{RUN_TIMEOUT, four_devnodes};
 use super::opt_in::{tool, trialnet};

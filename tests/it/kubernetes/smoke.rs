@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 use trialnet_kubernetes::api::Api;
-use trialnet_model::env;
+use trialnet_host::env;
 use trialnet_model::verdict::Verdict;
 
 use super::harness::{ACTIVE_FAULT_STEPS, ForeignObjects, RUN_TIMEOUT, Run};

@@ -232,7 +232,7 @@ impl Team {
         Run::start_with(api, &with_hang_guards(scenario), |command, _| {
             command
                 .env("KUBECONFIG", &self.kubeconfig)
-                .env(trialnet_model::env::LEASE, "60");
+                .env(trialnet_host::env::LEASE, "60");
         })
     }
 

@@ -9,7 +9,7 @@ use crate::support;
 #[track_caller]
 fn document(project: &Project, line: &str, exit_code: i32) -> Value {
     let mut command = support::trialnet(&project.path(""));
-    command.env_remove(trialnet_model::env::SEED);
+    command.env_remove(trialnet_host::env::SEED);
     let output = command.args(line.split(' ')).arg("--json").output().unwrap();
     assert_eq!(output.status.code(), Some(exit_code), "{line}: {output:?}");
     serde_json::from_slice(&output.stdout).unwrap()

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use trialnet_model::Ms;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::disk::{DiskOperation, DiskSample, PROBE_FILE_PREFIX, SYNCED_MARKER, UNSYNCED_MARKER};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 use trialnet_tasks as tasks;
 
 /// A measurement ends after this many operations, or with the first that finishes after this time.

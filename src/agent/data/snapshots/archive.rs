@@ -6,8 +6,8 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_model::files::archive::{self, Selection};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::archive::{self, Selection};
+use trialnet_files::confined::ConfinedDir;
 
 /// The most bytes of the archive in one part.
 const PART_SIZE: u64 = 1 << 20;

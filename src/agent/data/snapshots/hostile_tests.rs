@@ -11,8 +11,8 @@ use proptest::test_runner::RngSeed;
 use tar::EntryType;
 use trialnet_model::definition::spec::WritePolicy;
 use trialnet_model::fault::volume::{Damage, SnapshotOp};
-use trialnet_model::files::archive::{self, Selection};
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::archive::{self, Selection};
+use trialnet_files::confined::ConfinedDir;
 
 use crate::data::{corrupt, files, large_files, snapshots};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, poll};
 use tokio::sync::oneshot;
-use trialnet_model::record::crash::ExitLog;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::sync::lock;
 
 use crate::supervise::protocol::CONTINUED;

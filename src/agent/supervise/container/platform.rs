@@ -8,11 +8,11 @@ use trialnet_host::process_table::{self, Member, ProcessId};
 use trialnet_host::resources;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkShape;
-use trialnet_model::files::confined::ConfinedDir;
+use trialnet_files::confined::ConfinedDir;
 use trialnet_model::plan::command::Exec;
-use trialnet_model::plan::secrets::{MaskedWriter, Secrets};
+use trialnet_secrets::{MaskedWriter, Secrets};
 use trialnet_model::record::NodeEvent;
-use trialnet_model::record::crash::ExitLog;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::record::oom::OomKill;
 use trialnet_tasks as tasks;
 

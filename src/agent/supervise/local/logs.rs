@@ -11,8 +11,8 @@ use std::time::Instant;
 use trialnet_host::resources::disk_watch::{DiskWatch, NoSpaceSearch};
 use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_model::plan::secrets::MaskedWriter;
-use trialnet_model::record::crash::ExitLog;
+use trialnet_secrets::MaskedWriter;
+use trialnet_logs::crash::ExitLog;
 
 use crate::data::files::log_path;
 use crate::process::log_pipe::LogPipe;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::fault::link::LinkShape;
-use trialnet_model::plan::secrets::Secrets;
+use trialnet_secrets::Secrets;
 use trialnet_model::{Ms, NodeName, StopLimits};
 
 use crate::net::proxy::{LinkDef, LinkRateLimit};

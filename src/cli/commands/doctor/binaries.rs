@@ -1,6 +1,7 @@
 //! The checks that chain binaries or their images are available.
 
 use itertools::Itertools;
+use trialnet_host::downloads;
 use trialnet_chains::{Registry, chain_by_name};
 use trialnet_host::binary::find_program;
 use trialnet_kubernetes::image::{Platform, is_foreign, is_script};
@@ -59,7 +60,7 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
     else {
         return None;
     };
-    if runs_host_binaries && download.as_ref().is_some_and(|download| !download.is_cached()) {
+    if runs_host_binaries && download.as_ref().is_some_and(|download| !downloads::is_cached(download)) {
         return None;
     }
     let arch = Platform::assume(Provider::Kind).arch;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use trialnet_model::plan::secrets;
+use trialnet_secrets as secrets;
 use trialnet_model::record::Event;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::Verdict;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use trialnet_model::Network;
-use trialnet_model::record::crash::is_crash_line;
+use trialnet_logs::crash::is_crash_line;
 use trialnet_model::record::{NodeEvent, Record};
 
 use crate::view::View;

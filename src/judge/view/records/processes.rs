@@ -2,7 +2,7 @@
 
 use trialnet_model::Action;
 use trialnet_model::record::NodeEvent;
-use trialnet_model::record::crash;
+use trialnet_logs::crash;
 
 use crate::view::View;
 use crate::view::change::Change;

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PersistentVolumeClaim, Po
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use trialnet_model::error::BoxError;
-use trialnet_model::plan::secrets::{self, is_credential};
+use trialnet_secrets::{self as secrets, is_credential};
 
 use crate::api::{Api, Kind};
 use crate::objects::RunScope;

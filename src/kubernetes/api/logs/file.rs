@@ -12,7 +12,7 @@ use futures::{AsyncBufRead, AsyncBufReadExt as _};
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::timeout;
 use trialnet_agent::supervise::protocol::CONTINUED;
-use trialnet_model::plan::secrets::MaskedWriter;
+use trialnet_secrets::MaskedWriter;
 use trialnet_model::sync::lock;
 
 use super::append;

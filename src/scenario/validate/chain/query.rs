@@ -11,7 +11,7 @@ use trialnet_model::definition::query::{
     BlockQuery, BuiltinClient, InitRequest, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery,
     ValidatorsQuery,
 };
-use trialnet_model::files::text;
+use trialnet_files::text;
 use trialnet_model::record::reading::MetricSelector;
 use trialnet_rpc::prometheus::METRICS;
 use trialnet_rpc::{BEACON, RESPONSE, RenderedRequest, is_dns_name, select_descriptors};

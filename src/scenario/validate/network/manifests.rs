@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::files::template_text::TemplateText;
+use trialnet_model::definition::template_text::TemplateText;
 use trialnet_model::kubernetes::yaml;
 use trialnet_template::{PLACEHOLDER, Variables};
 

@@ -8,7 +8,7 @@ use trialnet_chain::network::{NETWORK_ID, check_network_id};
 use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_accounts, import_genesis_template};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;
-use trialnet_model::plan::secrets::referenced_variables;
+use trialnet_secrets::referenced_variables;
 use trialnet_model::{Capability, Node};
 use trialnet_template::{Templates, Variables};
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use trialnet_files::archive::Selection;
 use trialnet_chain::{Chain, ReadyMadeHome};
 use trialnet_model::codes::scenario as code;
-use trialnet_model::files::text;
+use trialnet_files::text;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Action, Condition, Expect, Keys, Network, Plan, Role, Step, count};
 use trialnet_template::Variables;
@@ -110,7 +111,7 @@ fn read_directory(
         let help = "each node needs its directory, and `node.index` counts all nodes from 0; unpack an archive first";
         return out.reject(code::DATA, span, message, "not found", help);
     }
-    if let Err(error) = DataDirectory::select_files(path) {
+    if let Err(error) = Selection::of_directory(path) {
         let help = "the directory must be readable, and its links must stay inside it; `cp -rL` copies their targets";
         let message = format!("cannot copy the directory: {error}");
         return out.reject(code::DATA, span, message, "this directory", help);

@@ -64,7 +64,7 @@ fn check_file(ctx: &StepContext<'_>, part: &Value, message: &At<Value>, out: &mu
         }
         return Some(());
     };
-    let (reason, help) = match trialnet_model::files::text::open(path).and_then(|file| file.metadata()) {
+    let (reason, help) = match trialnet_files::text::open(path).and_then(|file| file.metadata()) {
         Ok(file) if file.len() <= Messages::MAX_FILE => return Some(()),
         Ok(_) => (
             format!("it is larger than {}", format_size(Messages::MAX_FILE)),

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
-use trialnet_model::files::text::{self, MAX_TEMPLATE};
+use trialnet_files::text::{self, MAX_TEMPLATE};
 
 /// Returns the encoded descriptor set of the file at the absolute `path`. Imports are searched in its directory and in
 /// those above it.

@@ -1,7 +1,8 @@
 //! Validates the keys of a Helm release, in a group's `deploy` or in a `patch` step.
 
+use trialnet_files::template_text;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::files::template_text::TemplateText;
+use trialnet_model::definition::template_text::TemplateText;
 use trialnet_model::kubernetes::objects::{Chart, Release};
 use trialnet_model::kubernetes::yaml;
 
@@ -99,7 +100,7 @@ fn locate_chart(chart: &At<String>, out: &mut Reporter<'_>) -> Option<String> {
 /// Returns the plan's reference to a values file, which must hold one YAML table or nothing.
 fn read_values_file(path: &At<String>, out: &mut Reporter<'_>) -> Option<TemplateText> {
     let file = refer_to_template(path, out)?;
-    let message = match yaml::parse_document(file.read().ok()?) {
+    let message = match yaml::parse_document(template_text::read(&file).ok()?) {
         Ok(values) if values.is_object() || values.is_null() => return Some(file),
         Ok(_) => "the values file is not a YAML table".to_owned(),
         Err(error) => format!("the values file is not one valid YAML document: {error}"),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::{BackendKind, Ms};
+use trialnet_model::{BackendKind, Ms};
 
 /// Comma-separated test prerequisites (`chains`, `cluster`, `multi-node`). Tests that lack one are ignored instead of
 /// failing.

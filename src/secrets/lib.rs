@@ -34,8 +34,8 @@ pub use self::credentials::{has_private_key, is_credential};
 use self::matcher::is_name_character;
 pub use self::matcher::{Secret, Secrets};
 pub use self::stream::MaskedWriter;
-use crate::sync::lock;
-use crate::{Plan, ScenarioPlan};
+use trialnet_model::sync::lock;
+use trialnet_model::{Plan, ScenarioPlan};
 
 const START: &str = "<secret:";
 const END: char = '>';
@@ -139,7 +139,8 @@ fn add_all(secrets: Vec<Secret>) {
 }
 
 /// Returns whether only the owner of a file may read it.
-pub(crate) fn is_private_file(path: &Path) -> bool {
+#[must_use]
+pub fn is_private_file(path: &Path) -> bool {
     path.metadata().is_ok_and(|file| file.permissions().mode() & 0o044 == 0)
 }
 
@@ -256,12 +257,4 @@ pub fn insert_variables(text: &str) -> String {
         }
     }
     inserted
-}
-
-impl Plan {
-    /// Returns the names of the environment variables that hold the scenario's secret parameters.
-    #[must_use]
-    pub const fn secret_variables(&self) -> &BTreeSet<String> {
-        &self.kubernetes.secret_variables
-    }
 }

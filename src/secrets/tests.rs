@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::record::Record;
+use trialnet_model::record::Record;
 
 const PASSWORD: &str = "p\\a\"ss <wörd>&/?>>>9";
 
@@ -189,13 +189,13 @@ fn a_log_masks_a_secret_that_is_added_after_it_was_opened() {
 
 #[test]
 fn a_saved_plan_has_its_genesis_but_no_other_secret() {
-    use crate::plan::overrides::AccountSource;
+    use trialnet_model::plan::overrides::AccountSource;
 
     let words = "legal winner thank year wave sausage worth useful legal winner thank yellow";
     add("SAVED_TOKEN", "saved-J4dPq9Tz");
     add("SAVED_WALLET", words);
     let mut plan = Plan {
-        format: crate::STORED_FORMAT,
+        format: trialnet_model::STORED_FORMAT,
         ..Plan::default()
     };
     plan.params.insert("token".to_owned(), "saved-J4dPq9Tz".into());

@@ -4,15 +4,11 @@
 //! therefore stores such a file's path and checksum. A process that has parsed a plan reads the file again if it needs
 //! the text.
 
-use std::io;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-
-use super::text;
-use crate::plan::secrets;
 
 /// The text of a template. Two are equal if their texts are, wherever those come from.
 #[derive(Clone, Serialize, Deserialize)]
@@ -29,7 +25,7 @@ pub enum TemplateText {
 pub struct TemplateFile {
     /// The absolute path.
     path: String,
-    /// The SHA-256 checksum, in hex, of the [normalized](text::normalize) text.
+    /// The SHA-256 checksum, in hex, of the text with Unix line ends.
     sha256: String,
     /// Whether only the file's owner may read it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -39,28 +35,15 @@ pub struct TemplateFile {
 }
 
 impl TemplateText {
-    /// Returns a reference to the file at the absolute `path`, from which `text` has been read. The credentials in it
-    /// become secrets of this process.
+    /// Returns a reference to the file at the absolute `path`, from which `text` has been read.
     #[must_use]
-    pub fn of_file(path: &Path, text: &str) -> Self {
-        secrets::add_file(path, text.as_bytes());
+    pub fn of_file(path: &Path, text: &str, is_private: bool) -> Self {
         Self::File(TemplateFile {
             path: path.display().to_string(),
             sha256: checksum(text),
-            private: secrets::is_private_file(path),
+            private: is_private,
             text: Arc::new(text.to_owned().into()),
         })
-    }
-
-    /// Returns the text.
-    ///
-    /// # Errors
-    /// If the plan has been parsed, and the file cannot be read or has changed.
-    pub fn read(&self) -> io::Result<&str> {
-        match self {
-            Self::Inline(text) => Ok(text),
-            Self::File(file) => file.read(),
-        }
     }
 
     /// Returns whether the text is that of a file that only its owner may read.
@@ -71,19 +54,25 @@ impl TemplateText {
 }
 
 impl TemplateFile {
-    fn read(&self) -> io::Result<&str> {
-        if let Some(text) = self.text.get() {
-            return Ok(text);
-        }
-        let path = &self.path;
-        let text = text::read(Path::new(path), text::MAX_TEMPLATE)
-            .map_err(|error| io::Error::other(format!("cannot read {path}: {error}")))?;
+    /// Returns the absolute path.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns the text; `None` if the plan has been parsed, and the text has not been [set](Self::set_text) since.
+    #[must_use]
+    pub fn text(&self) -> Option<&str> {
+        self.text.get().map(String::as_str)
+    }
+
+    /// Keeps the `text` that the file has now, and returns it; `None` if it differs from the one that the plan means.
+    #[must_use]
+    pub fn set_text(&self, text: String) -> Option<&str> {
         if checksum(&text) != self.sha256 {
-            return Err(io::Error::other(format!(
-                "{path} has changed since the scenario was loaded"
-            )));
+            return None;
         }
-        Ok(self.text.get_or_init(|| text))
+        Some(self.text.get_or_init(|| text))
     }
 }
 
@@ -114,35 +103,3 @@ impl PartialEq for TemplateText {
 }
 
 impl Eq for TemplateText {}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_parsed_reference_reads_its_file_unless_that_has_changed() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "my key\r\n").unwrap();
-        let template = TemplateText::of_file(file.path(), "my key\n");
-        let stored = serde_json::to_string(&template).unwrap();
-        assert!(!format!("{stored} {template:?}").contains("my key"), "{stored}");
-
-        let parsed: TemplateText = serde_json::from_str(&stored).unwrap();
-        assert_eq!(parsed.read().unwrap(), "my key\n");
-        assert!(parsed.is_private());
-
-        std::fs::write(&file, "another key").unwrap();
-        let error = serde_json::from_str::<TemplateText>(&stored)
-            .unwrap()
-            .read()
-            .unwrap_err();
-        assert!(error.to_string().contains("has changed"), "{error}");
-    }
-
-    #[test]
-    fn a_stored_text_equals_the_file_that_has_it() {
-        let stored: TemplateText = serde_json::from_str("\"{{ a }}\"").unwrap();
-        assert_eq!(stored, TemplateText::of_file(Path::new("/a"), "{{ a }}"));
-        assert_ne!(stored, TemplateText::of_file(Path::new("/a"), "{{ b }}"));
-    }
-}

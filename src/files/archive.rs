@@ -9,8 +9,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use cap_std::fs::MetadataExt as _;
 use tar::EntryType;
 
-use crate::definition::spec::SCRATCH;
-use crate::files::confined::{ConfinedDir, Resolved, quote, relative_target};
+use trialnet_model::definition::spec::SCRATCH;
+use crate::confined::{ConfinedDir, Resolved, quote, relative_target};
 
 /// The prefix of the names of trialnet's own files in a node's home. No archive contains them.
 const RESERVED: &str = ".trialnet-";
@@ -256,6 +256,14 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// Selects all files in the directory at `path`.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or has a link that leads outside it.
+    pub fn of_directory(path: &Path) -> io::Result<Self> {
+        Self::new(ConfinedDir::open(path)?, &[String::new()])
+    }
+
     /// Selects the trees at `paths` and what their symbolic links point to. An empty path stands for the whole
     /// directory. Skips missing paths, special files such as sockets, and trialnet's own files. An absolute link into
     /// the directory becomes relative, so that it works in the copy.

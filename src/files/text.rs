@@ -11,7 +11,7 @@ use std::path::Path;
 
 use encoding_rs::{Encoding, UTF_8};
 
-use crate::format_size;
+use trialnet_model::format_size;
 
 /// The size in bytes of the largest TOML file, such as a scenario or a chain definition.
 pub const MAX_TOML: u64 = 4 << 20;

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use regex::bytes::{RegexSet, RegexSetBuilder};
+use trialnet_model::plan::command::ExecOutput;
 
 /// How many of a log's last lines are reported verbatim.
 const TAIL_LINES: usize = 20;
@@ -367,6 +368,15 @@ fn push_bounded(lines: &mut VecDeque<Vec<u8>>, capacity: usize, line: &[u8]) {
     slot.clear();
     slot.extend_from_slice(line);
     lines.push_back(slot);
+}
+
+/// Returns the line that states why a command failed, or else its last lines, as a suffix for a message. Empty if there
+/// was no output. Standard error takes precedence.
+#[must_use]
+pub fn explain_output(output: &ExecOutput) -> String {
+    let logs = [&output.stderr, &output.stdout].map(|text| ExitLog::from_bytes(text.as_bytes()));
+    let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());
+    explanation(logs.iter().find_map(ExitLog::cause).as_deref(), &tail.unwrap_or_default())
 }
 
 #[cfg(test)]

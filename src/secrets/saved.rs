@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::current;
-use crate::definition::spec::JobOutput;
-use crate::plan::overrides::AccountSource;
-use crate::{Network, Plan};
+use trialnet_model::definition::spec::JobOutput;
+use trialnet_model::plan::overrides::AccountSource;
+use trialnet_model::{Network, Plan};
 
 /// Returns the copy of `plan` for a saved state. `is_in_genesis` says whether a key of `config` shapes the genesis.
 #[must_use]

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use crate::sync::lock;
+use trialnet_model::sync::lock;
 
 static ACTIVE: Mutex<Vec<Weak<Progress>>> = Mutex::new(Vec::new());
 

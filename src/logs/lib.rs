@@ -1,0 +1,3 @@
+//! Reads what the output of a process says about it.
+
+pub mod crash;
