@@ -1,8 +1,8 @@
 //! One test for each shipped scenario. `TRIALNET_SCENARIOS` selects other files and directories, separated by colons.
 
+use trialnet_host::env;
 use trialnet_kubernetes::provider;
 use trialnet_kubernetes::provider::Flags;
-use trialnet_host::env;
 use trialnet_model::{BackendKind, Kubernetes};
 
 fn main() -> std::process::ExitCode {

@@ -107,19 +107,19 @@ impl Deployer for Simulated {
 }
 
 impl Nodes for Simulated {
-    fn control<'a>(&'a self, _: &'a str, _: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control<'a>(&'a self, _: &'a NodeName, _: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { Err(unsupported("control processes")) })
     }
 
-    fn state<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+    fn state<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move { Err(unsupported("inspect processes")) })
     }
 
-    fn endpoint(&self, node: &str, _: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &NodeName, _: &str) -> Result<Endpoint, InfraError> {
         Ok(self.addresses[node].into())
     }
 
-    fn log(&self, node: &str, _: &str) -> PathBuf {
+    fn log(&self, node: &NodeName, _: &str) -> PathBuf {
         self.logs.join(format!("{node}.log"))
     }
 

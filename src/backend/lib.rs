@@ -29,7 +29,7 @@ use trialnet_model::plan::clients::KubeService;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
-use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, StopLimits, Stress};
+use trialnet_model::{Ms, NodeName, Outage, Plan, Removal, StepId, StopLimits, Stress};
 use trialnet_rpc::endpoint::{Dialer, Endpoint, NodeAccess};
 
 /// Creates and removes nodes. The engine calls the methods in the order in which they are listed. Only `reserve`,
@@ -266,20 +266,20 @@ pub fn unsupported(action: &str) -> InfraError {
 
 /// Returns the error for a component that a node does not have.
 #[must_use]
-pub fn unknown_component(node: &str, component: &str) -> InfraError {
+pub fn unknown_component(node: &NodeName, component: &str) -> InfraError {
     InfraError::new(InfraCode::Io, format!("the node has no component {component}")).on_node(node)
 }
 
 /// Controls and reaches the processes of the nodes.
 pub trait Nodes: Send + Sync {
     /// Changes the state of a node's processes.
-    fn control<'a>(&'a self, node: &'a str, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn control<'a>(&'a self, node: &'a NodeName, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Reads the state of a node's processes.
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>>;
+    fn state<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<NodeState, InfraError>>;
 
     /// Returns a TCP address on the host that reaches a port of a node, through a port-forward if the node is remote.
-    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError>;
+    fn endpoint(&self, node: &NodeName, port: &str) -> Result<Endpoint, InfraError>;
 
     /// Returns the DNS domain with which the nodes' host names resolve in other networks; `None` if they need none.
     fn domain(&self) -> Option<String> {
@@ -287,11 +287,11 @@ pub trait Nodes: Send + Sync {
     }
 
     /// Returns the path of a component's log file in the run directory. It covers all restarts of the component.
-    fn log(&self, node: &str, component: &str) -> PathBuf;
+    fn log(&self, node: &NodeName, component: &str) -> PathBuf;
 
     /// Resolves when the node's [log files](Self::log) contain all the output that the node has written so far. An
     /// error explains why lines may be missing.
-    fn sync_logs<'a>(&'a self, _node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn sync_logs<'a>(&'a self, _node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { Ok(()) })
     }
 
@@ -299,7 +299,7 @@ pub trait Nodes: Send + Sync {
     /// is killed at its timeout and with the network. An error means that it could not be run.
     fn exec<'a>(
         &'a self,
-        _node: &'a str,
+        _node: &'a NodeName,
         _component: &'a str,
         _exec: &'a Exec,
     ) -> BoxFuture<'a, Result<ExecOutput, InfraError>> {
@@ -317,7 +317,7 @@ pub trait Nodes: Send + Sync {
     }
 
     /// Returns the SHA-256 checksums of the programs that a node's processes execute; empty if they are unknown.
-    fn executables<'a>(&'a self, _node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+    fn executables<'a>(&'a self, _node: &'a NodeName) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
         Box::pin(async move { Ok(BTreeSet::new()) })
     }
 
@@ -404,7 +404,7 @@ pub struct LinkState {
 /// fault affects neither the links nor [`Nodes::endpoint`].
 pub trait Clients: Send + Sync {
     /// Returns the address at which clients on the host reach a named port of one of those nodes.
-    fn host_address(&self, node: &str, port: &str) -> Result<SocketAddr, InfraError>;
+    fn host_address(&self, node: &NodeName, port: &str) -> Result<SocketAddr, InfraError>;
 
     /// Sets the faults of all ports, replacing earlier ones. Idempotent.
     fn set_port_faults<'a>(&'a self, shapes: &'a PortShapes) -> BoxFuture<'a, Result<(), InfraError>>;
@@ -412,7 +412,7 @@ pub trait Clients: Send + Sync {
     /// Connects to a port once from each place in which clients run, and waits up to `timeout` for a response.
     fn probe_port<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         port: &'a str,
         timeout: Ms,
     ) -> BoxFuture<'a, Result<Vec<PortSample>, InfraError>>;
@@ -439,31 +439,31 @@ pub trait Clients: Send + Sync {
 pub trait Volumes: Send + Sync {
     /// Empties the node's volumes, except for the files and directories in `keep`. Missing files that are normally
     /// written only at the first start, such as the initial signing state, are written again at the node's next start.
-    fn wipe<'a>(&'a self, node: &'a str, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn wipe<'a>(&'a self, node: &'a NodeName, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Corrupts files by inverting bytes. Idempotent: a file is skipped if its digest differs from the original digest,
     /// which its [`Damage`] holds.
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn corrupt<'a>(&'a self, node: &'a NodeName, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Performs `op` on the node's first volume: saves a snapshot, restores one, or writes a small file.
-    fn copy<'a>(&'a self, node: &'a str, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn copy<'a>(&'a self, node: &'a NodeName, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Returns the content of a small text file in the node's first volume.
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>>;
+    fn read<'a>(&'a self, node: &'a NodeName, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>>;
 
     /// Returns the digests of the files that match a pattern, sorted by path.
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>>;
+    fn digests<'a>(&'a self, node: &'a NodeName, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>>;
 }
 
 /// Makes the first volume of a node read-only.
 pub trait Mounts: Send + Sync {
     /// If `read_only`, stops the node's processes, makes its volume read-only, and restarts the processes. Otherwise
     /// only makes the volume writable. Idempotent.
-    fn set_read_only<'a>(&'a self, node: &'a str, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn set_read_only<'a>(&'a self, node: &'a NodeName, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Checks whether each component (container) of the node can write to the volume. Results follow the order of the
     /// components in the node's spec.
-    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>>;
+    fn probe_volume<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>>;
 }
 
 /// Runs processes that consume a node's CPU, memory or disk space.
@@ -471,39 +471,43 @@ pub trait Stressors: Send + Sync {
     /// Sets the stressors in each of the node's containers, by fault ID, and stops all others. Idempotent.
     fn set_stressors<'a>(
         &'a self,
-        node: &'a str,
-        stressors: &'a BTreeMap<String, Stress>,
+        node: &'a NodeName,
+        stressors: &'a BTreeMap<StepId, Stress>,
     ) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Measures the resource usage of a fault's stressor in each component (container) of the node. Results follow the
     /// order of the components in the node's spec.
     fn probe_stress<'a>(
         &'a self,
-        node: &'a str,
-        fault: &'a str,
+        node: &'a NodeName,
+        fault: &'a StepId,
     ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>>;
 }
 
 /// Injects faults into the first volume of the [`Plan::fuse_nodes`](trialnet_model::Plan::fuse_nodes).
 pub trait Disks: Send + Sync {
     /// Sets the delays and errors of a node's volume, replacing earlier ones. Idempotent.
-    fn set_disk_faults<'a>(&'a self, node: &'a str, faults: &'a [DiskFault]) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn set_disk_faults<'a>(
+        &'a self,
+        node: &'a NodeName,
+        faults: &'a [DiskFault],
+    ) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Keeps or discards the writes that a node has not synced, or holds one of its syncs.
-    fn control_disk<'a>(&'a self, node: &'a str, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn control_disk<'a>(&'a self, node: &'a NodeName, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Returns how the node's own processes have used the volume.
-    fn disk_activity<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<DiskActivity, InfraError>>;
+    fn disk_activity<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<DiskActivity, InfraError>>;
 
     /// Repeats an operation on a test file in the volume, through the same mount as the node.
     fn probe_disk<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         operation: DiskOperation,
     ) -> BoxFuture<'a, Result<DiskSample, InfraError>>;
 
     /// Writes the two marker files of [`trialnet_model::fault::disk`], through the same mount as the node.
-    fn write_markers<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn write_markers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>>;
 }
 
 /// Skews the wall clocks of nodes.
@@ -512,26 +516,29 @@ pub trait Clocks: Send + Sync {
     ///
     /// # Errors
     /// [`InfraCode::Unsupported`] if a running process cannot be skewed, even if `skew` is zero.
-    fn set_clock<'a>(&'a self, node: &'a str, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn set_clock<'a>(&'a self, node: &'a NodeName, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>>;
 }
 
 /// Replaces the responses to the DNS queries of nodes.
 pub trait Dns: Send + Sync {
     /// Sets the DNS fault of a node, or removes it. Idempotent.
-    fn set_dns_fault<'a>(&'a self, node: &'a str, fault: Option<&'a DnsFault>)
-    -> BoxFuture<'a, Result<(), InfraError>>;
+    fn set_dns_fault<'a>(
+        &'a self,
+        node: &'a NodeName,
+        fault: Option<&'a DnsFault>,
+    ) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Looks up `name` in the first search domain of the node's pod, from that pod.
-    fn probe_dns<'a>(&'a self, node: &'a str, name: &'a str) -> BoxFuture<'a, Result<DnsResult, InfraError>>;
+    fn probe_dns<'a>(&'a self, node: &'a NodeName, name: &'a str) -> BoxFuture<'a, Result<DnsResult, InfraError>>;
 }
 
 /// Removes and watches the pods of nodes.
 pub trait Pods: Send + Sync {
     /// Removes the node's pod, which Kubernetes then recreates.
-    fn remove_pod<'a>(&'a self, node: &'a str, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>>;
+    fn remove_pod<'a>(&'a self, node: &'a NodeName, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>>;
 
     /// Resolves when the node's pod UID or a container ID changes, or the pod is deleted.
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Replacement, InfraError>>;
+    fn wait_for_replacement<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Replacement, InfraError>>;
 }
 
 /// Reads and changes the Kubernetes objects in the nodes' namespace.

@@ -18,8 +18,8 @@ use trialnet_model::definition::spec::{Addresses, Component, Content, File, Node
 use trialnet_model::definition::{self, Definition, FileSource, Handshake};
 use trialnet_model::fault::link::Handshakes;
 use trialnet_model::plan::command::CommandLine;
-use trialnet_secrets as secrets;
 use trialnet_model::{Network, Node, Plan, Resources, Start};
+use trialnet_secrets as secrets;
 use trialnet_template::{OMIT, PLACEHOLDER, TemplateError, Variables, track_exposure};
 
 pub use self::jobs::{job_at_version, job_variables, next_jobs, placeholder_outputs};

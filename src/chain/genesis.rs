@@ -10,8 +10,8 @@ use std::path::Path;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use trialnet_model::Network;
 use trialnet_files::text::{self, MAX_TEMPLATE};
+use trialnet_model::Network;
 
 pub use self::outline::Filter;
 use self::path::PathError;

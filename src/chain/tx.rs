@@ -103,7 +103,7 @@ pub fn senders(plan: &Plan) -> Vec<String> {
 
 fn senders_of(step: &Step) -> Vec<String> {
     match &step.action {
-        Action::Tx(tx) => vec![tx.id.clone()],
+        Action::Tx(tx) => vec![tx.id.to_string()],
         Action::Load(load) => (0..SENDERS).map(|slot| sender(load, slot)).collect(),
         _ => Vec::new(),
     }

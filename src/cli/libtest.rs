@@ -6,10 +6,9 @@ use std::sync::LazyLock;
 
 use libtest_mimic::{Arguments, Failed, Trial};
 use trialnet_host::binary::find_program;
+use trialnet_host::env;
 use trialnet_kubernetes::provider::{self, Flags};
 use trialnet_model::definition::spec::Program;
-use trialnet_secrets as secrets;
-use trialnet_host::env;
 use trialnet_model::{BackendKind, Capability, Kubernetes, Plan, ScenarioPlan};
 use trialnet_report::outcome::check_outcome;
 use trialnet_report::run_dir;
@@ -19,6 +18,7 @@ use trialnet_report::ui::{Color, Ui, printable};
 use trialnet_run::scheduler::{Demand, MAX_RUNS, Scheduler};
 use trialnet_run::{RunOptions, RunOutcome};
 use trialnet_scenario::{Assignments, LoadedScenario};
+use trialnet_secrets as secrets;
 
 use crate::commands::files;
 use crate::process;

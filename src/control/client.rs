@@ -11,11 +11,11 @@ use itertools::Itertools as _;
 use reqwest::{RequestBuilder, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use trialnet_host::env;
 use trialnet_host::registry;
 use trialnet_model::error::{Context as _, InfraCode};
+use trialnet_model::json;
 use trialnet_secrets as secrets;
-use trialnet_host::env;
-use trialnet_model::{json};
 use trialnet_tasks::join_all;
 
 use crate::api::{

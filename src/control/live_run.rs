@@ -235,7 +235,7 @@ impl LiveRun {
             self.write_replay();
         }
         Ok(StepResult {
-            id: draft.step.step.id,
+            id: draft.step.step.id.map(String::from),
             state,
             exit_code: step_exit_code(state, &findings),
             observed,
@@ -411,14 +411,14 @@ impl LiveRun {
                 if !ended.contains(&repeat.fault.id)
                     && let Some(first) = find_sent_fault(plan, &repeat.fault.id)
                 {
-                    ids.push(first.to_owned());
+                    ids.push(first.into());
                 }
             }
             if let Some(names) = names {
                 ids.retain(|id| names.iter().any(|name| is_named(plan, id, name)));
                 unknown.retain(|name| !ids.iter().any(|id| is_named(plan, id, name)));
             }
-            selected.push(ids.into_iter().unique().collect());
+            selected.push(ids.into_iter().unique().map(String::from).collect());
         }
         if let Some(name) = unknown.first() {
             let active = self

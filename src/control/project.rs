@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use trialnet_model::error::InfraCode;
 use trialnet_files::find_project_root;
+use trialnet_model::error::InfraCode;
 
 use crate::api::ControlError;
 use crate::client::{NOTHING_RUNS, RunHandle, describe, describe_runs};

@@ -23,9 +23,9 @@ use tokio::net::unix::UCred;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_model::error::{Context as _, InfraCode};
-use trialnet_secrets as secrets;
 use trialnet_model::record::json_line;
 use trialnet_report::exit;
+use trialnet_secrets as secrets;
 use trialnet_tasks as tasks;
 
 use crate::api::{ControlError, StepRequest, StepSource};

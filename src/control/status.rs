@@ -125,7 +125,7 @@ impl Networks {
             .timeout_ms
             .map_or(DEFAULT_EXEC_TIMEOUT, Ms)
             .min(MAX_EXEC_TIMEOUT);
-        let output = network.exec(node, component, request.command, timeout).await?;
+        let output = network.exec(&node.into(), component, request.command, timeout).await?;
         Ok(ExecResult {
             exit_code: match output.exit {
                 Exit::Code(code) => Some(code),

@@ -18,7 +18,7 @@ use crate::logs::record_assertions;
 pub(crate) fn endpoint(
     nodes: &Arc<dyn Nodes>,
     engine: &EngineHandle,
-    node: &str,
+    node: &NodeName,
     base: Endpoint,
     variables: Variables,
 ) -> Endpoint {

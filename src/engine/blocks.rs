@@ -118,7 +118,7 @@ pub(crate) async fn warm_up(network: &Network) {
 }
 
 /// Makes `node` mine blocks, and waits until the observer has them, so that the depth of a later reorg is exact.
-pub(crate) async fn mine_blocks(network: &Network, node: &str, blocks: u64) -> Sent {
+pub(crate) async fn mine_blocks(network: &Network, node: &NodeName, blocks: u64) -> Sent {
     for _ in 0..blocks {
         mine_block(network, node).await?;
     }
@@ -133,7 +133,7 @@ pub(crate) async fn mine_blocks(network: &Network, node: &str, blocks: u64) -> S
     Ok(())
 }
 
-async fn mine_block(network: &Network, node: &str) -> Sent {
+async fn mine_block(network: &Network, node: &NodeName) -> Sent {
     let query = network.plan.network.queries().and_then(|queries| queries.mine.as_ref());
     let request = &query.ok_or_else(|| RpcError::unsupported("mine"))?.request;
     let connection = network.connection(node);

@@ -30,7 +30,7 @@ impl HostClients {
     }
 
     /// Returns the address of a named port. A fault on that port affects the connections to it.
-    pub(crate) fn address(&self, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
+    pub(crate) fn address(&self, node: &NodeName, port: &str) -> Result<SocketAddr, InfraError> {
         if self.proxied.contains(node) {
             return self.ops.clients()?.host_address(node, port);
         }

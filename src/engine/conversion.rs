@@ -14,7 +14,7 @@ use trialnet_chain::{Chain, RPC};
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::data::Conversion;
-use trialnet_model::{Ms, Plan};
+use trialnet_model::{Ms, NodeName, Plan};
 use trialnet_rpc::{Client, Rpc};
 use trialnet_tasks::try_join_all;
 use trialnet_template::Variables;
@@ -95,7 +95,7 @@ impl<'a> Converter<'a> {
         ops.nodes.control(node, ProcessOp::Stop(limits, None)).await?;
 
         let others = self.plan.network.permanent_nodes().filter(|other| other.name != *node);
-        let others: Vec<&str> = others.map(|other| other.name.as_str()).collect();
+        let others: Vec<&NodeName> = others.map(|other| &other.name).collect();
         if !others.is_empty() {
             let paths = self.chain.definition(&self.plan.network).data_files;
             copy_files(ops.volumes()?, node, &others, &paths).await?;

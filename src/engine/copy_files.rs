@@ -1,16 +1,17 @@
 //! Copies files from one node to others, through the backend.
 
 use trialnet_backend::Volumes;
+use trialnet_files::progress::Progress;
+use trialnet_model::NodeName;
 use trialnet_model::error::InfraError;
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_files::progress::Progress;
 use trialnet_tasks::try_join_all;
 
 /// Replaces the files at `paths` in the nodes `to`, which are down, with those of the node `from`, one part at a time.
 pub(crate) async fn copy_files(
     volumes: &dyn Volumes,
-    from: &str,
-    to: &[&str],
+    from: &NodeName,
+    to: &[&NodeName],
     paths: &[String],
 ) -> Result<(), InfraError> {
     volumes.copy(from, &SnapshotOp::Pack { paths: paths.into() }).await?;

@@ -13,9 +13,9 @@ use trialnet_chain::Chain;
 use trialnet_chain::variables::NetworkVariables;
 use trialnet_model::definition::Definition;
 use trialnet_model::definition::query::Query;
-use trialnet_secrets::write_masked;
 use trialnet_model::{Ms, NodeName, Plan};
 use trialnet_rpc::{Connection, MAX_BODY, Rpc};
+use trialnet_secrets::write_masked;
 use trialnet_tasks::join_all;
 use trialnet_template::Variables;
 
@@ -171,7 +171,7 @@ mod tests {
             let mut endpoint = Endpoint::from(SocketAddr::from(([127, 0, 0, 1], 0)));
             endpoint.node = Some(Arc::new(FakeNode { hangs }));
             let client = Client::default().node(endpoint, BuiltinClient::Cometbft, Ms(1));
-            (name.to_owned(), client)
+            (name.into(), client)
         });
         let run_dir = tempfile::tempdir().unwrap();
         let start = tokio::time::Instant::now();

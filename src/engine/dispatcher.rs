@@ -10,7 +10,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::evidence::{Evidence, describe};
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, StepState, TimedRecord};
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{Ms, NodeName, Plan};
+use trialnet_model::{Ms, NodeName, Plan, StepId};
 use trialnet_observer::clock::Clock;
 use trialnet_observer::stream::StreamEvent;
 
@@ -79,7 +79,7 @@ impl EngineHandle {
     }
 
     /// Records that a fault has entered `state`. `detail` gives the reason, or is empty.
-    pub(crate) fn record_fault(&self, id: &str, state: FaultState, targets: &[NodeName], detail: impl ToString) {
+    pub(crate) fn record_fault(&self, id: &StepId, state: FaultState, targets: &[NodeName], detail: impl ToString) {
         let (id, targets, detail) = (id.to_owned(), targets.to_vec(), detail.to_string());
         self.record(Record::Fault {
             id,
@@ -91,7 +91,13 @@ impl EngineHandle {
     }
 
     /// Records that a fault has entered `state`, with the probes' evidence for that state.
-    pub(crate) fn record_evidence(&self, id: &str, state: FaultState, targets: &[NodeName], evidence: Vec<Evidence>) {
+    pub(crate) fn record_evidence(
+        &self,
+        id: &StepId,
+        state: FaultState,
+        targets: &[NodeName],
+        evidence: Vec<Evidence>,
+    ) {
         let (id, targets, detail) = (id.to_owned(), targets.to_vec(), describe(&evidence));
         self.record(Record::Fault {
             id,
@@ -103,7 +109,7 @@ impl EngineHandle {
     }
 
     /// Records something that happened to a node.
-    pub(crate) fn record_node(&self, node: &str, event: NodeEvent) {
+    pub(crate) fn record_node(&self, node: &NodeName, event: NodeEvent) {
         let node = node.to_owned();
         self.record(Record::Node { node, event });
     }

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use backon::{ExponentialBuilder, Retryable as _};
 use sha2::{Digest as _, Sha256};
-use trialnet_host::downloads;
 use trialnet_chain::Chain;
+use trialnet_files::progress::Progress;
+use trialnet_host::downloads;
+use trialnet_host::env;
 use trialnet_model::definition::spec::Program;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_files::progress::Progress;
 use trialnet_model::plan::binary::Download;
-use trialnet_host::env;
 use trialnet_model::{Capability, Plan};
 
 use crate::prepare::run_blocking;

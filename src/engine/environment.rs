@@ -7,6 +7,7 @@ use trialnet_chain::chain_id;
 use trialnet_model::definition::spec::Addresses;
 use trialnet_model::plan::command::{ExecOutput, Place, Run};
 use trialnet_model::record::RpcFailure;
+use trialnet_model::{NodeName, StepId};
 use trialnet_template::Variables;
 
 use crate::coordinator::{Coordinator, PublishedNetwork};
@@ -43,7 +44,7 @@ impl Environment {
     }
 
     /// Makes the output of the `run` step `id` available to later templates.
-    pub(crate) fn save_output(&self, id: &str, output: &ExecOutput) {
+    pub(crate) fn save_output(&self, id: &StepId, output: &ExecOutput) {
         self.outputs.insert(id, output);
     }
 
@@ -54,7 +55,7 @@ impl Environment {
     }
 
     /// Returns [`Self::variables`] for each of these nodes and services. Those of a node include `node`.
-    pub(crate) fn variables_of_each(&self, network: &Network, names: &[String]) -> Vec<Variables> {
+    pub(crate) fn variables_of_each(&self, network: &Network, names: &[NodeName]) -> Vec<Variables> {
         let shared = self.variables(network);
         names.iter().map(|name| shared.clone().with_node(name)).collect()
     }

@@ -36,7 +36,7 @@ use trialnet_model::error::InfraError;
 use trialnet_model::record::FaultState;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::sync::lock;
-use trialnet_model::{Network, NodeName, Plan};
+use trialnet_model::{Network, NodeName, Plan, StepId};
 
 use self::apply::Injector;
 use self::changes::Changes;
@@ -58,7 +58,7 @@ pub(crate) enum FaultError {
     #[error("{0} exited again after it was restarted")]
     Exited(NodeName),
     #[error("{0} could not be healed: {1}")]
-    NotHealed(String, Box<Self>),
+    NotHealed(StepId, Box<Self>),
     #[error("the fault controller has stopped")]
     Stopped,
 }
@@ -191,7 +191,7 @@ impl FaultController {
     }
 
     /// Records a failed check of a fault's effect, unless the probe was inconclusive.
-    fn record_mismatch(&self, id: &str, targets: &[NodeName], failure: &ProbeFailure) {
+    fn record_mismatch(&self, id: &StepId, targets: &[NodeName], failure: &ProbeFailure) {
         let ProbeFailure { collateral, .. } = failure;
         let nodes = if collateral.is_empty() { targets } else { collateral };
         if let Some(state) = failure.state() {

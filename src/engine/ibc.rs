@@ -8,7 +8,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::ibc::{ChannelEscrow, Transfer};
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{Record, RpcFailure};
-use trialnet_model::{Condition, Expect, Invariant, Ms, NodeName, Plan};
+use trialnet_model::{Condition, Expect, Invariant, Ms, NodeName, Plan, StepId};
 use trialnet_rpc::{Rpc, RpcError};
 
 use crate::environment::Environment;
@@ -71,7 +71,7 @@ async fn find_highest_node(network: &Network) -> Result<(NodeName, &Rpc), RpcErr
 pub(crate) async fn sign_transfer(
     network: &Network,
     environment: &Environment,
-    node: &str,
+    node: &NodeName,
     transfer: &Transfer,
 ) -> Result<Option<Vec<u8>>, InfraError> {
     let failed = "cannot sign the transfer";
@@ -115,10 +115,10 @@ pub(crate) async fn follow_packet(network: &Network, environment: &Environment, 
 }
 
 /// Returns the state of the packet of the step `id`, and a description.
-async fn read_packet(network: &Network, environment: &Environment, id: &str) -> Result<(Reading, String), RpcError> {
+async fn read_packet(network: &Network, environment: &Environment, id: &StepId) -> Result<(Reading, String), RpcError> {
     let (node, source_rpc) = find_highest_node(network).await?;
     let commits = network.txs.commits_of(&node);
-    let commit = commits.into_iter().find(|commit| commit.id == id);
+    let commit = commits.into_iter().find(|commit| commit.id == *id);
     let transfer = network.plan.transfers().find(|(step, _)| *step == id);
     let (Some(hash), Some((_, transfer))) = (commit.map(|commit| commit.result.hash), transfer) else {
         let reason = "the transfer is not committed";

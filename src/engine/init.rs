@@ -4,7 +4,7 @@ use tokio::time::sleep;
 use trialnet_model::definition::query::{InitRequest, Request};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
-use trialnet_model::{Ms, Node, Start};
+use trialnet_model::{Ms, Node, NodeName, Start};
 use trialnet_rpc::Rpc;
 use trialnet_tasks::join_all;
 use trialnet_template::Variables;
@@ -65,7 +65,7 @@ pub(crate) async fn initialize_nodes(network: &Network, last_failure: &mut Optio
 }
 
 /// Returns the height of a node that has started with a chain's data, and `None` for one that needs the requests.
-async fn read_initial_height(network: &Network, node: &str) -> Option<u64> {
+async fn read_initial_height(network: &Network, node: &NodeName) -> Option<u64> {
     let data = &network.plan.network.data;
     if !data.has_data_for(node) {
         return None;
@@ -79,7 +79,7 @@ async fn read_initial_height(network: &Network, node: &str) -> Option<u64> {
 }
 
 /// Returns a client that leaves no idle connection open, which would delay the shutdown of a node such as Litecoin's.
-fn status_client(network: &Network, node: &str) -> Rpc {
+fn status_client(network: &Network, node: &NodeName) -> Rpc {
     network.rpc[node].with_fresh_connections(RPC_TIMEOUT)
 }
 
@@ -98,7 +98,7 @@ async fn wait_until_listening(rpc: Rpc) {
 /// Sends `request` to `node`, and repeats it while the node has no height, because the node may still be starting.
 async fn send_until_accepted(
     network: &Network,
-    node: &str,
+    node: &NodeName,
     request: &Request,
     variables: &Variables,
     last_failure: &mut Option<String>,

@@ -86,7 +86,7 @@ impl Inspector {
 
     /// Returns the log file of each component of a node or service.
     #[must_use]
-    pub fn log_files(&self, node: &str) -> BTreeMap<String, PathBuf> {
+    pub fn log_files(&self, node: &NodeName) -> BTreeMap<String, PathBuf> {
         let nodes = &self.network.ops.nodes;
         self.components(node)
             .map(|component| (component.clone(), nodes.log(node, component)))
@@ -109,7 +109,7 @@ impl Inspector {
     /// The node has no such component, or the command cannot be started.
     pub async fn exec(
         &self,
-        node: &str,
+        node: &NodeName,
         component: Option<&str>,
         args: Vec<String>,
         timeout: Ms,
@@ -131,20 +131,20 @@ impl Inspector {
         self.network.exec(node, component, &exec).await
     }
 
-    fn components(&self, node: &str) -> impl Iterator<Item = &String> {
+    fn components(&self, node: &NodeName) -> impl Iterator<Item = &String> {
         let spec = self
             .network
             .prepared
             .rendered
             .nodes
             .iter()
-            .find(|spec| spec.name == node);
+            .find(|spec| spec.name == *node);
         spec.into_iter()
             .flat_map(|spec| &spec.components)
             .map(|component| &component.name)
     }
 
-    async fn read_node(&self, name: &str, was_started: bool) -> NodeSnapshot {
+    async fn read_node(&self, name: &NodeName, was_started: bool) -> NodeSnapshot {
         let mut snapshot = NodeSnapshot {
             name: name.to_owned(),
             was_started,

@@ -13,7 +13,6 @@ use trialnet_chain::Chain;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::InfraError;
 use trialnet_model::plan::command::ExecOutput;
-use trialnet_secrets::{self as secrets, Secrets};
 use trialnet_model::record::Record;
 use trialnet_model::record::assertions;
 use trialnet_model::series::{Counter, Series};
@@ -21,6 +20,7 @@ use trialnet_model::sync::lock;
 use trialnet_model::{Action, Condition, Expect, LogPattern, Ms, NodeName, Plan, Step, Window};
 use trialnet_observer::clock::Clock;
 use trialnet_observer::logs::{Gaps, LineCounter, Reader, Source};
+use trialnet_secrets::{self as secrets, Secrets};
 use trialnet_tasks::join_all;
 
 use crate::dispatcher::EngineHandle;
@@ -140,7 +140,7 @@ fn counts_lines(step: &Step, node: &NodeName) -> bool {
 }
 
 /// Records the first assertion of each kind that a command has reported, as a line in the log of `node`.
-pub(crate) fn record_assertions(engine: &EngineHandle, node: &str, component: &str, output: &ExecOutput) {
+pub(crate) fn record_assertions(engine: &EngineHandle, node: &NodeName, component: &str, output: &ExecOutput) {
     for pattern in assertions::PATTERNS {
         let text = match pattern {
             assertions::OUTDATED_SDK => &output.stderr,
@@ -278,11 +278,11 @@ impl Logs {
 
     /// Returns a counter for each log of `node`, of the matching lines since the last action before `step` began. With
     /// `None`, it counts all.
-    pub(super) fn line_counters(&self, node: &str, pattern: &LogPattern, step: Option<usize>) -> Vec<LineCounter> {
+    pub(super) fn line_counters(&self, node: &NodeName, pattern: &LogPattern, step: Option<usize>) -> Vec<LineCounter> {
         let search = lock(&self.search);
         let lengths = step.and_then(|step| search.lengths_at_expectation.get(&step));
         let mut counters = Vec::new();
-        for source in search.sources.iter().filter(|source| source.node == node) {
+        for source in search.sources.iter().filter(|source| source.node == *node) {
             let earlier = lengths.and_then(|lengths| lengths.get(&source.path));
             let source = Source {
                 patterns: vec![pattern.clone()],
@@ -295,7 +295,7 @@ impl Logs {
     }
 
     /// Waits until the log files of `node` have all lines that it has written so far.
-    pub(super) async fn fetch(&self, node: &str) -> Result<(), InfraError> {
+    pub(super) async fn fetch(&self, node: &NodeName) -> Result<(), InfraError> {
         self.backend.sync_logs(node).await
     }
 

@@ -13,7 +13,7 @@ use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::InfraError;
 use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::{Record, StepState};
-use trialnet_model::{Ms, NodeName, Plan, Start};
+use trialnet_model::{Ms, NodeName, Plan, Start, StepId};
 use trialnet_observer::Target;
 use trialnet_observer::clock::Clock;
 use trialnet_rpc::{Client, Connection, Rpc};
@@ -134,7 +134,7 @@ impl Network {
     }
 
     /// Runs a command in a component of a node or service, and records its assertions.
-    pub(crate) async fn exec(&self, node: &str, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
+    pub(crate) async fn exec(&self, node: &NodeName, component: &str, exec: &Exec) -> Result<ExecOutput, InfraError> {
         let output = self.ops.nodes.exec(node, component, exec).await?;
         record_assertions(&self.engine, node, component, &output);
         Ok(output)
@@ -149,9 +149,10 @@ impl Network {
     }
 
     /// Returns the first node that starts with the network.
-    pub(crate) fn first_node(&self) -> &str {
-        let first = self.plan.network.nodes.iter().find(|node| node.start == Start::Auto);
-        first.map_or("", |node| &node.name)
+    pub(crate) fn first_node(&self) -> &NodeName {
+        let nodes = &self.plan.network.nodes;
+        let first = nodes.iter().find(|node| node.start == Start::Auto);
+        &first.unwrap_or(&nodes[0]).name
     }
 
     /// Returns the RPC clients of the nodes whose data and presence do not depend on a fault.
@@ -223,7 +224,7 @@ impl Network {
     }
 
     /// Records the result of the step with this index and ID, and makes it available to later templates.
-    pub(crate) fn record_result(&self, step: usize, id: &str, result: serde_json::Value) {
+    pub(crate) fn record_result(&self, step: usize, id: &StepId, result: serde_json::Value) {
         self.results.insert(id, result.clone());
         self.engine.record(Record::StepResult { step, result });
     }

@@ -13,7 +13,7 @@ use trialnet_model::definition::spec::Addresses;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::kubernetes::objects::{Change, GroupState};
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, Plan, Step};
+use trialnet_model::{Action, GroupName, Plan, Step};
 use trialnet_template::Variables;
 
 use self::releases::ReleaseValues;
@@ -134,7 +134,7 @@ impl ObjectVariables {
             let Ok(change) = rendered else { continue };
             let change = releases.complete(change)?;
             releases.keep(&change);
-            if let Some(namespace) = deployer.namespace_of(group.map(String::as_str)) {
+            if let Some(namespace) = deployer.namespace_of(group.map(GroupName::as_str)) {
                 namespace.check_objects(&change).await?;
             }
         }

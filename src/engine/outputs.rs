@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use trialnet_model::StepId;
 use trialnet_model::plan::command::ExecOutput;
 use trialnet_model::sync::lock;
 
@@ -12,8 +13,8 @@ pub(crate) struct StepOutputs(Mutex<BTreeMap<String, ExecOutput>>);
 
 impl StepOutputs {
     /// Stores the output of the step `id`, replacing that of an earlier attempt.
-    pub(crate) fn insert(&self, id: &str, output: &ExecOutput) {
-        lock(&self.0).insert(id.to_owned(), output.clone());
+    pub(crate) fn insert(&self, id: &StepId, output: &ExecOutput) {
+        lock(&self.0).insert(id.to_string(), output.clone());
     }
 
     /// Returns the outputs by step ID.

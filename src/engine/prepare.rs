@@ -20,13 +20,13 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::inputs::Difference;
 use trialnet_model::plan::overrides::ProcessSettings;
-use trialnet_secrets::saved::restore_outputs;
 use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, Capability, Ms, Node, NodeName, ObserveFrom, Plan, Step, SyncMode};
+use trialnet_model::{Action, Capability, Ms, Node, NodeName, ObserveFrom, Plan, Step, StepId, SyncMode};
 use trialnet_observer::pod::{ClientSource, Settings as ObserverSettings};
+use trialnet_secrets::saved::restore_outputs;
 use trialnet_state::{Manifest, hash_copied_genesis, restore_genesis};
 use trialnet_tasks::try_join_all;
 
@@ -36,7 +36,7 @@ use crate::links::all_links;
 use crate::objects::ObjectVariables;
 
 /// The spec of a node after an upgrade, by node and upgrade ID. The ID [`INITIAL`] selects the original spec.
-pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, String), NodeSpec>;
+pub(crate) type UpgradeSpecs = BTreeMap<(NodeName, StepId), NodeSpec>;
 
 /// The placeholder upgrade ID that stands for a node's original spec, before any upgrade.
 pub(crate) const INITIAL: &str = "";
@@ -350,7 +350,7 @@ pub fn render_upgrades(
     let mut specs = UpgradeSpecs::new();
     for spec in &rendered.nodes {
         if plan.upgrades().any(|(_, upgrade)| includes(upgrade, &spec.name)) {
-            store_spec(&mut specs, INITIAL, spec);
+            store_spec(&mut specs, &INITIAL.into(), spec);
         }
     }
     let mut now = plan.clone();
@@ -406,7 +406,7 @@ pub fn render_upgrades(
     Ok(specs)
 }
 
-fn store_spec(specs: &mut UpgradeSpecs, upgrade: &str, spec: &NodeSpec) {
+fn store_spec(specs: &mut UpgradeSpecs, upgrade: &StepId, spec: &NodeSpec) {
     let mut spec = spec.clone();
     // A node is always started before it is upgraded.
     spec.started = true;
@@ -418,7 +418,7 @@ fn includes(upgrade: &Upgrade, name: &str) -> bool {
 }
 
 /// Returns the halt height of the node's first upgrade that has one, from the step `first_step` on.
-fn first_halt(plan: &Plan, node: &str, first_step: usize) -> Option<u64> {
+fn first_halt(plan: &Plan, node: &NodeName, first_step: usize) -> Option<u64> {
     plan.upgrades()
         .filter(|(step, upgrade)| step.index >= first_step && includes(upgrade, node))
         .find_map(|(_, upgrade)| upgrade.halt)
@@ -437,7 +437,7 @@ fn require_same_rest(old: &NodeSpec, new: &NodeSpec, component: &str) -> Result<
             continue;
         };
         return Err(ChainError {
-            subject: new.name.clone(),
+            subject: new.name.to_string(),
             reason: format!(
                 "the upgrade of {component} also changes {difference}; remove `component` to restart the whole node"
             ),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use serde_json::{Value, json};
-use trialnet_model::Step;
 use trialnet_model::sync::lock;
+use trialnet_model::{Step, StepId};
 use trialnet_rpc::{Committed, TxDetails};
 
 /// The results of a network's steps, by step ID.
@@ -13,12 +13,12 @@ use trialnet_rpc::{Committed, TxDetails};
 pub(crate) struct StepResults(Mutex<BTreeMap<String, Value>>);
 
 impl StepResults {
-    pub(crate) fn insert(&self, id: &str, result: Value) {
-        lock(&self.0).insert(id.to_owned(), result);
+    pub(crate) fn insert(&self, id: &StepId, result: Value) {
+        lock(&self.0).insert(id.to_string(), result);
     }
 
-    pub(crate) fn get(&self, id: &str) -> Option<Value> {
-        lock(&self.0).get(id).cloned()
+    pub(crate) fn get(&self, id: &StepId) -> Option<Value> {
+        lock(&self.0).get(id.as_str()).cloned()
     }
 
     /// Returns the results of the steps that the scenario has given an ID.

@@ -9,18 +9,17 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
-use trialnet_files::archive::Selection;
 use trialnet_chain::{Chain, HOME};
+use trialnet_files::archive::Selection;
+use trialnet_files::progress::Progress;
 use trialnet_judge::Judge;
-use trialnet_model::Plan;
 use trialnet_model::definition::spec::{Content, File, NodeSpec, WritePolicy};
 use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_files::archive::Selection;
-use trialnet_files::progress::Progress;
 use trialnet_model::plan::data::DataDirectory;
-use trialnet_secrets::saved;
 use trialnet_model::stored::Versioned;
+use trialnet_model::{NodeName, Plan};
+use trialnet_secrets::saved;
 use trialnet_state::{
     MANIFEST, Manifest, SavedFiles, find_rendered_genesis, hash_copied_genesis, identify_accounts, saved_paths,
     visit_saved_files, write_inventory,
@@ -138,7 +137,7 @@ fn file_header(size: u64) -> tar::Header {
 }
 
 /// Makes the backend pack the files of the stopped node or service `name`, and returns the size of the tar file.
-pub(crate) async fn pack_files(network: &Network, name: &str) -> Result<u64, BoxError> {
+pub(crate) async fn pack_files(network: &Network, name: &NodeName) -> Result<u64, BoxError> {
     let volumes = network.ops.volumes()?;
     let paths = saved_paths(&network.plan, network.chain, name);
     let packed = volumes.copy(name, &SnapshotOp::Pack { paths }).await;
@@ -149,7 +148,7 @@ pub(crate) async fn pack_files(network: &Network, name: &str) -> Result<u64, Box
 /// Writes the tar file of `size` bytes that [`pack_files`] has made to `to`.
 pub(crate) async fn download(
     network: &Network,
-    name: &str,
+    name: &NodeName,
     size: u64,
     to: &mut (impl io::Write + Send),
 ) -> Result<(), BoxError> {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep};
-use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_files::archive;
+use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::{Ms, NodeName};
 use trialnet_state::{Manifest, Session, StateDir};
 use trialnet_tasks::join_all;
@@ -130,7 +130,7 @@ impl StateKeeper {
         }
     }
 
-    async fn download_with_retries(&self, network: &Network, name: &str) -> Result<(), BoxError> {
+    async fn download_with_retries(&self, network: &Network, name: &NodeName) -> Result<(), BoxError> {
         let deadline = Instant::now() + network.plan.timeouts.settle.duration();
         loop {
             match self.download_home(network, name).await {
@@ -143,7 +143,7 @@ impl StateKeeper {
         }
     }
 
-    async fn download_home(&self, network: &Network, name: &str) -> Result<(), BoxError> {
+    async fn download_home(&self, network: &Network, name: &NodeName) -> Result<(), BoxError> {
         let size = pack_files(network, name).await?;
         let mut file = tempfile::tempfile_in(&self.path)?;
         download(network, name, size, &mut file).await?;
@@ -189,7 +189,7 @@ pub(crate) async fn stop_network(network: &Network) {
     }
 }
 
-async fn stop(network: &Network, name: &str) {
+async fn stop(network: &Network, name: &NodeName) {
     let limits = network.plan.timeouts.stop_limits();
     // It may be down already.
     if let Err(error) = network.faults.injector.stopper.stop(name, None, limits).await {

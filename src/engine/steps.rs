@@ -46,7 +46,8 @@ use trialnet_model::error::InfraCode;
 use trialnet_model::record::StepState;
 use trialnet_model::verdict::Class;
 use trialnet_model::{
-    Action, BLOCKED_DRAIN_TIME, Condition, Expect, Fault, Ms, NodeName, Plan, Removal, StartCondition, Step, Window,
+    Action, BLOCKED_DRAIN_TIME, Condition, Expect, Fault, Ms, NodeName, Plan, Removal, StartCondition, Step, StepId,
+    Window,
 };
 use trialnet_tasks as tasks;
 
@@ -90,7 +91,7 @@ const REACHABILITY_TIMEOUT: Ms = Ms::secs(10);
 /// A running background step. Dropping it aborts the step.
 type Background = AbortOnDropHandle<Result<(), Abort>>;
 
-async fn join_background(id: &str, step: Background) -> Result<(), Abort> {
+async fn join_background(id: &StepId, step: Background) -> Result<(), Abort> {
     match step.await {
         Ok(result) => result,
         Err(error) => {
@@ -190,7 +191,10 @@ impl StepRunner {
             } else if step.background {
                 let runner = self.clone();
                 let step = step.clone();
-                let id = step.id.clone().unwrap_or_else(|| format!("step-{}", step.index + 1));
+                let id = step
+                    .id
+                    .clone()
+                    .unwrap_or_else(|| format!("step-{}", step.index + 1).into());
                 let mut running = Box::pin(async move { runner.run_step(&step).await });
                 // The step must begin before the next one, which could otherwise heal a fault that it has to see.
                 let task = match futures::future::poll_immediate(&mut running).await {
@@ -213,7 +217,7 @@ impl StepRunner {
     }
 
     /// Runs a `join` step: waits for the background step `id`. `task` is `None` if an earlier `join` has awaited it.
-    async fn join(&self, step: &Step, id: &str, within: Ms, task: Option<Background>) -> Result<(), Abort> {
+    async fn join(&self, step: &Step, id: &StepId, within: Ms, task: Option<Background>) -> Result<(), Abort> {
         if let Err(failure) = self.wait_for_condition(step).await {
             return self.fail_step(step, failure);
         }

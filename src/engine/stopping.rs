@@ -29,7 +29,12 @@ impl Stopper {
     }
 
     /// Stops a node or a service, or one of its components. A kill at the `limits` is recorded, and is not an error.
-    pub(crate) async fn stop(&self, node: &str, component: Option<&str>, limits: StopLimits) -> Result<(), InfraError> {
+    pub(crate) async fn stop(
+        &self,
+        node: &NodeName,
+        component: Option<&str>,
+        limits: StopLimits,
+    ) -> Result<(), InfraError> {
         let mut stopping = self.nodes.control(node, ProcessOp::Stop(limits, component));
         let result = match timeout(STOP_GRACE.duration(), &mut stopping).await {
             Ok(result) => result,

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 
 use tokio::time::Instant;
-use trialnet_model::Ms;
 use trialnet_model::Plan;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{Record, RpcFailure, TxEvent};
+use trialnet_model::{Ms, StepId};
 use trialnet_rpc::{Committed, Rpc, RpcError};
 
 use crate::network::{Network, RPC_TIMEOUT};
@@ -83,7 +83,7 @@ pub(crate) async fn with_current_fees<'a>(network: &'a Network, rpc: &'a Rpc) ->
 }
 
 /// Records an infrastructure error if `log` shows that trialnet built a transaction of the step `id` wrongly.
-pub(crate) fn report_if_malformed(network: &Network, id: &str, log: &str) {
+pub(crate) fn report_if_malformed(network: &Network, id: &StepId, log: &str) {
     if is_malformed(network, log) {
         let message = format!(
             "trialnet built an invalid transaction for {id}: {}",
@@ -94,7 +94,7 @@ pub(crate) fn report_if_malformed(network: &Network, id: &str, log: &str) {
 }
 
 /// Records why a transaction of the step `id` failed in its block, if it did.
-pub(crate) fn record_tx_failure(network: &Network, id: &str, tx: &Committed) {
+pub(crate) fn record_tx_failure(network: &Network, id: &StepId, tx: &Committed) {
     if tx.code == 0 {
         return;
     }

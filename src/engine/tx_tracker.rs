@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 
-use trialnet_model::NodeName;
 use trialnet_model::record::TxEvent;
 use trialnet_model::record::tx::{TxResult, UncommittedTx};
 use trialnet_model::sync::lock;
+use trialnet_model::{NodeName, StepId};
 
 /// The most commits of loads that are kept for one node. At this number, every second one is dropped.
 const MAX_LOAD_COMMITS: usize = 20_000;
@@ -18,11 +18,11 @@ const MAX_UNCOMMITTED: usize = 2000;
 #[derive(Debug, Default)]
 pub(crate) struct TxTracker {
     /// The accepted transactions of `tx` steps, by step ID.
-    step_txs: Mutex<BTreeMap<String, SentTx>>,
+    step_txs: Mutex<BTreeMap<StepId, SentTx>>,
     /// The commits of the loads' sampled transactions, by the node that has reported them.
     load_commits: Mutex<BTreeMap<NodeName, Vec<Commit>>>,
     /// The accepted transactions that no node has reported as final, by step ID and in order of acceptance.
-    uncommitted: Mutex<BTreeMap<String, Vec<UncommittedTx>>>,
+    uncommitted: Mutex<BTreeMap<StepId, Vec<UncommittedTx>>>,
     /// The height up to which the nodes' transaction indexes have been shown to have expired.
     pub(crate) expired_index: AtomicU64,
     /// The nodes that have lacked the index entry of a listed transaction, although no restart can have removed it.
@@ -33,7 +33,7 @@ pub(crate) struct TxTracker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Commit {
     /// The ID of the step that sent the transaction.
-    pub(crate) id: String,
+    pub(crate) id: StepId,
     pub(crate) result: TxResult,
 }
 
@@ -46,7 +46,7 @@ struct SentTx {
 
 impl TxTracker {
     /// Applies an event of the transaction of the step `id`.
-    pub(crate) fn update(&self, id: &str, event: &TxEvent) {
+    pub(crate) fn update(&self, id: &StepId, event: &TxEvent) {
         let mut txs = lock(&self.step_txs);
         match (event, txs.get_mut(id)) {
             (TxEvent::Accepted { hash, .. }, _) => txs.entry(id.to_owned()).or_default().hash.clone_from(hash),
@@ -62,7 +62,7 @@ impl TxTracker {
     }
 
     /// Notes that a node has accepted a transaction of the step `id`, which is now owed a commit.
-    pub(crate) fn add_uncommitted(&self, id: &str, tx: UncommittedTx) {
+    pub(crate) fn add_uncommitted(&self, id: &StepId, tx: UncommittedTx) {
         let mut uncommitted = lock(&self.uncommitted);
         let txs = uncommitted.entry(id.to_owned()).or_default();
         if txs.len() >= MAX_UNCOMMITTED {
@@ -71,14 +71,14 @@ impl TxTracker {
         txs.push(tx);
     }
 
-    pub(crate) fn remove_uncommitted(&self, id: &str, hash: &str) {
+    pub(crate) fn remove_uncommitted(&self, id: &StepId, hash: &str) {
         if let Some(txs) = lock(&self.uncommitted).get_mut(id) {
             txs.retain(|tx| tx.hash != hash);
         }
     }
 
     /// Returns the accepted transactions that no node has reported as final, by step ID.
-    pub(crate) fn uncommitted(&self) -> BTreeMap<String, Vec<UncommittedTx>> {
+    pub(crate) fn uncommitted(&self) -> BTreeMap<StepId, Vec<UncommittedTx>> {
         lock(&self.uncommitted).clone()
     }
 
@@ -94,7 +94,7 @@ impl TxTracker {
     }
 
     /// Whether `id` names a `tx` step, as opposed to a load.
-    pub(crate) fn is_step_tx(&self, id: &str) -> bool {
+    pub(crate) fn is_step_tx(&self, id: &StepId) -> bool {
         lock(&self.step_txs).contains_key(id)
     }
 
@@ -104,7 +104,7 @@ impl TxTracker {
     }
 
     /// Returns the commits that `node` has reported.
-    pub(crate) fn commits_of(&self, node: &str) -> Vec<Commit> {
+    pub(crate) fn commits_of(&self, node: &NodeName) -> Vec<Commit> {
         let mut commits = Vec::new();
         for (id, tx) in lock(&self.step_txs).iter() {
             if let Some(&(height, code)) = tx.results.get(node) {
@@ -135,30 +135,36 @@ mod tests {
     fn a_transaction_is_pending_from_its_acceptance_to_its_first_commit() {
         let (txs, node) = (TxTracker::default(), || "validator-1".to_owned());
         let hash = "AB".to_owned();
-        txs.update("t", &TxEvent::Accepted { node: node(), hash });
+        txs.update(
+            &"t".into(),
+            &TxEvent::Accepted {
+                node: node().into(),
+                hash,
+            },
+        );
         assert!(txs.has_pending());
 
         let (height, code) = (2, 0);
         txs.update(
-            "t",
+            &"t".into(),
             &TxEvent::Committed {
-                node: node(),
+                node: node().into(),
                 height,
                 code,
             },
         );
         assert!(!txs.has_pending());
-        assert_eq!(txs.commits_of("validator-0"), []);
+        assert_eq!(txs.commits_of(&"validator-0".into()), []);
         let (id, hash) = ("t".to_owned(), "AB".to_owned());
         assert_eq!(
-            txs.commits_of(&node()),
+            txs.commits_of(&node().as_str().into()),
             [Commit {
-                id,
+                id: id.into(),
                 result: TxResult { hash, height, code }
             }]
         );
 
-        txs.update("t", &TxEvent::Lost { node: node() });
-        assert_eq!(txs.commits_of(&node()), []);
+        txs.update(&"t".into(), &TxEvent::Lost { node: node().into() });
+        assert_eq!(txs.commits_of(&node().as_str().into()), []);
     }
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use cap_std::fs::MetadataExt as _;
 use tar::EntryType;
 
-use trialnet_model::definition::spec::SCRATCH;
 use crate::confined::{ConfinedDir, Resolved, quote, relative_target};
+use trialnet_model::definition::spec::SCRATCH;
 
 /// The prefix of the names of trialnet's own files in a node's home. No archive contains them.
 const RESERVED: &str = ".trialnet-";

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use trialnet_model::NodeName;
 use trialnet_model::record::process::ExecutionState;
 
 use crate::{COMMAND_VARIABLE, NODE_VARIABLE, RUN_VARIABLE};
@@ -186,16 +187,16 @@ fn variable<'a>(environment: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the node name in the environment of process `pid`; `None` if the process is not part of a node of `run`.
-fn node_of(pid: u32, run: &str) -> Option<String> {
-    variable(&environment_in_run(pid, run)?, NODE_VARIABLE).map(str::to_owned)
+fn node_of(pid: u32, run: &str) -> Option<NodeName> {
+    variable(&environment_in_run(pid, run)?, NODE_VARIABLE).map(NodeName::from)
 }
 
 /// Returns the node of `run` of which the process `pid` is a part, or in which it runs as a command.
 #[must_use]
-pub fn node_or_command_of(pid: u32, run: &str) -> Option<String> {
+pub fn node_or_command_of(pid: u32, run: &str) -> Option<NodeName> {
     let environment = environment_in_run(pid, run)?;
     let node = variable(&environment, NODE_VARIABLE).or_else(|| variable(&environment, COMMAND_VARIABLE));
-    node.map(str::to_owned)
+    node.map(NodeName::from)
 }
 
 /// A live process that belongs to one of a run's nodes, as found in the process table.
@@ -206,7 +207,7 @@ pub struct Member {
     /// The ID of the process group that the process is in.
     pub group: u32,
     /// The node name in the process's environment; `None` if the process has cleared its environment.
-    pub node: Option<String>,
+    pub node: Option<NodeName>,
 }
 
 /// Lists the live processes that are in one of the process `groups`, or whose environment names a node of the run.

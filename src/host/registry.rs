@@ -8,11 +8,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use serde::{Deserialize, Serialize};
-use trialnet_model::Ms;
 use crate::env::STATE_DIR;
-use trialnet_model::error::{InfraCode, InfraError};
+use serde::{Deserialize, Serialize};
 use trialnet_files::confined::ConfinedDir;
+use trialnet_model::Ms;
+use trialnet_model::error::{InfraCode, InfraError};
 
 use crate::files::{self, ignore_not_found};
 use crate::process_table::{self, ProcessId};

@@ -1,12 +1,12 @@
 //! Says why a run failed: adds the state of the nodes and their fatal log lines to the findings, and puts the finding
 //! that is closest to the cause first.
 
-use trialnet_model::Ms;
+use trialnet_logs::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
 use trialnet_model::duration::format_duration;
-use trialnet_logs::crash::{FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::verdict::{Class, ExcuseReport, Finding};
+use trialnet_model::{Ms, NodeName};
 
 use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::Cause;
@@ -204,7 +204,7 @@ fn diagnose(view: &View, draft: &DraftFinding) -> Vec<String> {
     let mut nodes = view.nodes.ids_where(|node_id| view.nodes[node_id].started());
     // The finding's own node comes first.
     nodes.sort_by_key(|node_id| draft.node != Some(*node_id));
-    let mut groups: Vec<(String, Vec<String>)> = Vec::new();
+    let mut groups: Vec<(String, Vec<NodeName>)> = Vec::new();
     for node in nodes.into_iter().map(|node_id| &view.nodes[node_id]) {
         let state = describe_state(node);
         match groups.iter_mut().find(|(known, _)| *known == state) {

@@ -1,5 +1,6 @@
 //! The findings so far: one entry per cause, with a count of repetitions and the excuse that applies.
 
+use trialnet_model::StepId;
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::Record;
 use trialnet_model::verdict::Class;
@@ -16,7 +17,7 @@ pub(crate) struct FindingEntry {
     pub(crate) draft: DraftFinding,
     pub(crate) excuse: Option<Excuse>,
     /// The IDs of the faults that were active when the finding was first recorded.
-    pub(crate) faults: Vec<String>,
+    pub(crate) faults: Vec<StepId>,
     /// How many more times the same problem occurred after the first.
     pub(crate) repeats: u64,
     /// The block height at which the problem last recurred, if known.
@@ -26,7 +27,7 @@ pub(crate) struct FindingEntry {
 }
 
 impl FindingEntry {
-    pub(crate) fn new(draft: DraftFinding, faults: Vec<String>) -> Self {
+    pub(crate) fn new(draft: DraftFinding, faults: Vec<StepId>) -> Self {
         Self {
             draft,
             excuse: None,

@@ -39,7 +39,7 @@ use trialnet_model::record::tx::UncommittedTx;
 use trialnet_model::record::{AuditRequest, Phase, Record, TimedRecord};
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Ms, NodeName, Plan};
+use trialnet_model::{Ms, NodeName, Plan, StepId};
 
 use crate::checks::Checks;
 use crate::checks::agreement::saved;
@@ -272,7 +272,7 @@ impl Judge {
 
     /// Returns whether the chain still owes a commit of `tx`, which the step `id` has sent.
     #[must_use]
-    pub fn debt(&self, id: &str, tx: &UncommittedTx) -> Debt {
+    pub fn debt(&self, id: &StepId, tx: &UncommittedTx) -> Debt {
         self.checks.commits.classify(&self.view, id, tx)
     }
 
@@ -306,7 +306,7 @@ impl Judge {
 
     /// Whether the chain has not kept up with a stage of the ramp with this ID, so that the load can end.
     #[must_use]
-    pub fn has_found_limit(&self, load: &str) -> bool {
+    pub fn has_found_limit(&self, load: &StepId) -> bool {
         LoadView::find(&self.view, load).is_some_and(|load| load.has_found_limit(self.ledger.findings().starvation()))
     }
 

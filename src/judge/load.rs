@@ -7,7 +7,7 @@ mod ramp;
 mod totals;
 
 use trialnet_model::record::load::LoadCounts;
-use trialnet_model::{Action, Load, Ms};
+use trialnet_model::{Action, Load, Ms, StepId};
 
 use crate::view::View;
 use crate::view::load::LoadOutcome;
@@ -41,8 +41,8 @@ impl<'a> LoadView<'a> {
         })
     }
 
-    pub(crate) fn find(view: &'a View, id: &str) -> Option<Self> {
-        Self::all(view).find(|load| load.load.id == id)
+    pub(crate) fn find(view: &'a View, id: &StepId) -> Option<Self> {
+        Self::all(view).find(|load| load.load.id == *id)
     }
 
     pub(crate) const fn start(&self) -> Ms {

@@ -64,6 +64,7 @@ mod workload;
 
 use std::collections::BTreeMap;
 
+use trialnet_model::NodeName;
 use trialnet_model::error::InfraError;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::{
@@ -133,8 +134,8 @@ struct Sim {
 fn plan(nodes: usize) -> Plan {
     let names: Vec<String> = (0..nodes).map(|i| format!("validator-{i}")).collect();
     let node = |name: &String| Node {
-        name: name.clone(),
-        group: "validator".to_owned(),
+        name: name.clone().into(),
+        group: "validator".into(),
         role: Role::Validator,
         power: 10,
         version: "1".to_owned(),
@@ -214,8 +215,8 @@ const fn node_id(index: usize) -> NodeId {
     NodeId::from_index(index)
 }
 
-fn names(nodes: &[usize]) -> Vec<String> {
-    nodes.iter().map(|i| format!("validator-{i}")).collect()
+fn names(nodes: &[usize]) -> Vec<NodeName> {
+    nodes.iter().map(|i| format!("validator-{i}").into()).collect()
 }
 
 /// Adds steps to a plan. Each `with_*` method returns the index of the new step.
@@ -242,7 +243,7 @@ impl PlanExt for Plan {
         let index = self.steps.len();
         self.steps.push(Step {
             index,
-            id: id.map(str::to_owned),
+            id: id.map(Into::into),
             name: None,
             when: None,
             during: None,
@@ -283,7 +284,7 @@ impl PlanExt for Plan {
             checked: false,
             generation: None,
             service: None,
-            id: "l".to_owned(),
+            id: "l".into(),
             rate,
             ramp: Vec::new(),
             size: 100,
@@ -311,7 +312,7 @@ impl PlanExt for Plan {
         self.step(
             None,
             Action::Heal {
-                faults: vec![id.to_owned()],
+                faults: vec![id.into()],
             },
         )
     }
@@ -385,8 +386,10 @@ impl Sim {
 
     fn push(&mut self, record: Record) {
         match &record {
-            Record::Peers { node, .. } => self.repeated.insert((node.clone(), Query::Peers), record.clone()),
-            Record::Validators { node, .. } => self.repeated.insert((node.clone(), Query::Validators), record.clone()),
+            Record::Peers { node, .. } => self.repeated.insert((node.to_string(), Query::Peers), record.clone()),
+            Record::Validators { node, .. } => self
+                .repeated
+                .insert((node.to_string(), Query::Validators), record.clone()),
             _ => None,
         };
         let record = TimedRecord {
@@ -534,7 +537,7 @@ impl Sim {
     fn sample_at(&mut self, i: usize, height: u64, sent: u64) {
         let hash = self.hash(i, height);
         self.push(Record::Sample(Sample {
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             sent: Ms(sent),
             took: Ms(2),
             height,
@@ -550,7 +553,7 @@ impl Sim {
 
     fn rpc_failure(&mut self, i: usize, cause: RpcFailure) {
         self.push(Record::RpcFailure {
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             sent: Ms(self.at),
             cause,
             detail: "words".to_owned(),
@@ -571,7 +574,7 @@ impl Sim {
         };
         let headers = (from..=to).map(header).collect();
         self.push(Record::Headers {
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             sent: Ms(self.at),
             headers,
         });
@@ -579,7 +582,7 @@ impl Sim {
 
     fn state(&mut self, i: usize, height: u64, hash: &str) {
         self.push(Record::AppState {
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             sent: Ms(self.at),
             height,
             hash: hash.to_owned(),
@@ -620,7 +623,7 @@ impl Sim {
 
     fn node(&mut self, i: usize, event: NodeEvent) {
         self.push(Record::Node {
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             event,
         });
     }
@@ -645,7 +648,7 @@ impl Sim {
             _ => Vec::new(),
         };
         self.push(Record::Fault {
-            id: id.to_owned(),
+            id: id.into(),
             state,
             targets,
             detail: "seen by a probe".to_owned(),
@@ -828,7 +831,11 @@ fn assert_finding<'a>(report: &'a Report, code: &str, class: Class, node: Option
         panic!("one {code} in {:#?}", report.findings)
     };
     assert_eq!(finding.class, class, "{finding:#?}");
-    assert_eq!(finding.node, node.map(|i| format!("validator-{i}")), "{finding:#?}");
+    assert_eq!(
+        finding.node,
+        node.map(|i| format!("validator-{i}").into()),
+        "{finding:#?}"
+    );
     assert_eq!(report.verdict, class, "{:#?}", report.findings);
     assert!(trialnet_model::codes::find(code).is_some());
     assert!(!finding.observed.is_empty());
@@ -877,7 +884,7 @@ fn plan_without_restarts_check() -> Plan {
 
 fn log_line(sim: &mut Sim, i: usize, pattern: &str, line: &str) {
     sim.push(Record::Log {
-        node: format!("validator-{i}"),
+        node: format!("validator-{i}").into(),
         component: "node".to_owned(),
         pattern: pattern.to_owned(),
         line: line.to_owned(),

@@ -332,7 +332,7 @@ mod tests {
         };
         let part = |selector: &str, nodes: &[&str]| AttachGroup {
             selector: selector.to_owned(),
-            nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
+            nodes: nodes.iter().map(|node| (*node).into()).collect(),
         };
         let attach = Attach {
             namespace: "chain".to_owned(),

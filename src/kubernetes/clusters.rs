@@ -17,7 +17,7 @@ use trialnet_model::fault::link::LinkId;
 use trialnet_model::kubernetes::placement::Placement;
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, NodeName, NodePorts, Plan, ScenarioPlan};
+use trialnet_model::{Action, GroupName, NodeName, NodePorts, Plan, ScenarioPlan};
 use trialnet_rpc::endpoint::Dialer;
 use trialnet_tasks::{join_all, try_join_all};
 
@@ -106,7 +106,7 @@ struct Clusters {
     /// The index in `members` of each node's cluster.
     indices: BTreeMap<NodeName, usize>,
     /// The index in `members` of each deployed group's cluster.
-    groups: BTreeMap<String, usize>,
+    groups: BTreeMap<GroupName, usize>,
     /// Whether other clusters need more than the peer ports that they dial.
     exposes_all_ports: bool,
     /// The ports that other clusters must reach.
@@ -161,7 +161,7 @@ impl Clusters {
         }
     }
 
-    fn index_of(&self, node: &str) -> usize {
+    fn index_of(&self, node: &NodeName) -> usize {
         self.indices.get(node).copied().unwrap_or(0)
     }
 
@@ -373,7 +373,7 @@ mod tests {
         scenario.networks_mut()[1]
             .services
             .push(trialnet_model::plan::service::Service {
-                name: "relayer".to_owned(),
+                name: "relayer".into(),
                 ..Default::default()
             });
         assert_eq!(placement(&scenario, 1).required_node_ports(), NodePorts::All);

@@ -27,10 +27,10 @@ pub(crate) use inspect::read_entry_point;
 use itertools::Itertools as _;
 pub use load::{check_loading, copy_from_host, load};
 use sha2::{Digest as _, Sha256};
-use trialnet_host::downloads;
 use trialnet_host::binary::{AGENT_PATH, find_program};
-use trialnet_model::definition::spec::Program;
+use trialnet_host::downloads;
 use trialnet_host::env::XDG_CACHE_HOME;
+use trialnet_model::definition::spec::Program;
 use trialnet_model::error::{BoxError, InfraCode, InfraError};
 
 /// The registry name in the images that trialnet builds. It does not exist, so the images cannot be pulled.

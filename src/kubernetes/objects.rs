@@ -452,7 +452,7 @@ pub fn network(
 
 /// Builds the Service that gives a node a stable address. It also routes to a pod that is not ready, since peers
 /// discover each other through it. If nodes dial by name, it is headless, so that its name resolves to the pod.
-pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
+pub(crate) fn node_service(node: &NodeName, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
     // The API rejects a Service without ports, and such a node has no inbound connections.
     if ports.is_empty() {
         return None;
@@ -480,7 +480,7 @@ pub(crate) fn node_service(node: &str, ports: BTreeMap<&str, u16>, options: &Opt
 }
 
 /// Builds the Service at which other clusters reach these ports of a node; `None` if there are none.
-pub(crate) fn peer_service(node: &str, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
+pub(crate) fn peer_service(node: &NodeName, ports: BTreeMap<&str, u16>, options: &Options) -> Option<Manifest> {
     let mut service = node_service(node, ports, options)?;
     service.value["metadata"]["name"] = options.scope.name(&format!("{node}-peers")).into();
     service.value["spec"]["type"] = "NodePort".into();
@@ -525,7 +525,7 @@ fn parse_quantity(what: &str, text: &str) -> Result<Quantity, InfraError> {
     })
 }
 
-fn render_error(node: &str, message: impl Into<String>) -> InfraError {
+fn render_error(node: &NodeName, message: impl Into<String>) -> InfraError {
     InfraError::new(InfraCode::Render, message).on_node(node)
 }
 
@@ -594,9 +594,9 @@ pub(crate) fn meta(name: &str, options: &Options) -> Value {
     })
 }
 
-fn node_meta(node: &str, options: &Options) -> Value {
+fn node_meta(node: &NodeName, options: &Options) -> Value {
     let mut meta = meta(node, options);
-    meta["labels"][NODE] = node.into();
+    meta["labels"][NODE] = node.as_str().into();
     meta
 }
 

@@ -21,7 +21,7 @@ use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{KubeNodeEvidence, NodeState, ProcessUsage, Replacement, StressEvidence};
 use trialnet_model::record::traffic::Traffic;
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, NodeName, Removal, Stress};
+use trialnet_model::{GroupName, Ms, NodeName, Removal, StepId, Stress};
 use trialnet_rpc::endpoint::Endpoint;
 use trialnet_tasks::{join_all, try_join_all};
 
@@ -32,7 +32,7 @@ pub(crate) struct Router {
     /// The index of each node's backend; 0 for a node that is not listed.
     indices: BTreeMap<NodeName, usize>,
     /// The index of the backend that has each deployed group's objects.
-    groups: BTreeMap<String, usize>,
+    groups: BTreeMap<GroupName, usize>,
     /// The indices of the backends whose cluster nodes each fault has disrupted, by fault ID.
     kube_node_faults: Mutex<BTreeMap<String, Vec<usize>>>,
 }
@@ -43,7 +43,7 @@ impl Router {
     pub(crate) fn combine(
         backends: Vec<NodeOps>,
         indices: BTreeMap<NodeName, usize>,
-        groups: BTreeMap<String, usize>,
+        groups: BTreeMap<GroupName, usize>,
     ) -> NodeOps {
         let this = Arc::new(Self {
             backends,
@@ -80,29 +80,29 @@ impl Router {
             .collect()
     }
 
-    fn index_of(&self, node: &str) -> usize {
+    fn index_of(&self, node: &NodeName) -> usize {
         self.indices.get(node).copied().unwrap_or(0)
     }
 
-    fn of(&self, node: &str) -> &NodeOps {
+    fn of(&self, node: &NodeName) -> &NodeOps {
         &self.backends[self.index_of(node)]
     }
 }
 
 impl Nodes for Router {
-    fn control<'a>(&'a self, node: &'a str, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control<'a>(&'a self, node: &'a NodeName, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).nodes.control(node, op).await })
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+    fn state<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move { self.of(node).nodes.state(node).await })
     }
 
-    fn executables<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+    fn executables<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
         self.of(node).nodes.executables(node)
     }
 
-    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &NodeName, port: &str) -> Result<Endpoint, InfraError> {
         self.of(node).nodes.endpoint(node, port)
     }
 
@@ -110,17 +110,17 @@ impl Nodes for Router {
         self.backends[0].nodes.domain()
     }
 
-    fn log(&self, node: &str, component: &str) -> PathBuf {
+    fn log(&self, node: &NodeName, component: &str) -> PathBuf {
         self.of(node).nodes.log(node, component)
     }
 
-    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn sync_logs<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).nodes.sync_logs(node).await })
     }
 
     fn exec<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         component: &'a str,
         exec: &'a Exec,
     ) -> BoxFuture<'a, Result<ExecOutput, InfraError>> {
@@ -244,23 +244,23 @@ pub(crate) fn order_evidence(
 }
 
 impl Volumes for Router {
-    fn wipe<'a>(&'a self, node: &'a str, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn wipe<'a>(&'a self, node: &'a NodeName, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).volumes()?.wipe(node, keep).await })
     }
 
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn corrupt<'a>(&'a self, node: &'a NodeName, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).volumes()?.corrupt(node, damages).await })
     }
 
-    fn copy<'a>(&'a self, node: &'a str, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn copy<'a>(&'a self, node: &'a NodeName, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).volumes()?.copy(node, op).await })
     }
 
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+    fn read<'a>(&'a self, node: &'a NodeName, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         Box::pin(async move { self.of(node).volumes()?.read(node, file).await })
     }
 
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
+    fn digests<'a>(&'a self, node: &'a NodeName, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
         Box::pin(async move { self.of(node).volumes()?.digests(node, pattern).await })
     }
 }
@@ -268,69 +268,73 @@ impl Volumes for Router {
 impl Stressors for Router {
     fn set_stressors<'a>(
         &'a self,
-        node: &'a str,
-        stressors: &'a BTreeMap<String, Stress>,
+        node: &'a NodeName,
+        stressors: &'a BTreeMap<StepId, Stress>,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).stressors()?.set_stressors(node, stressors).await })
     }
 
     fn probe_stress<'a>(
         &'a self,
-        node: &'a str,
-        fault: &'a str,
+        node: &'a NodeName,
+        fault: &'a StepId,
     ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
         Box::pin(async move { self.of(node).stressors()?.probe_stress(node, fault).await })
     }
 }
 
 impl Pods for Router {
-    fn remove_pod<'a>(&'a self, node: &'a str, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn remove_pod<'a>(&'a self, node: &'a NodeName, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).pods()?.remove_pod(node, removal).await })
     }
 
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Replacement, InfraError>> {
+    fn wait_for_replacement<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Replacement, InfraError>> {
         Box::pin(async move { self.of(node).pods()?.wait_for_replacement(node).await })
     }
 }
 
 impl Clocks for Router {
-    fn set_clock<'a>(&'a self, node: &'a str, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_clock<'a>(&'a self, node: &'a NodeName, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).clocks()?.set_clock(node, skew).await })
     }
 }
 
 impl Mounts for Router {
-    fn set_read_only<'a>(&'a self, node: &'a str, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_read_only<'a>(&'a self, node: &'a NodeName, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).mounts()?.set_read_only(node, read_only).await })
     }
 
-    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
+    fn probe_volume<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
         Box::pin(async move { self.of(node).mounts()?.probe_volume(node).await })
     }
 }
 
 impl Disks for Router {
-    fn set_disk_faults<'a>(&'a self, node: &'a str, faults: &'a [DiskFault]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_disk_faults<'a>(
+        &'a self,
+        node: &'a NodeName,
+        faults: &'a [DiskFault],
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).disks()?.set_disk_faults(node, faults).await })
     }
 
-    fn control_disk<'a>(&'a self, node: &'a str, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control_disk<'a>(&'a self, node: &'a NodeName, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).disks()?.control_disk(node, command).await })
     }
 
-    fn disk_activity<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<DiskActivity, InfraError>> {
+    fn disk_activity<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<DiskActivity, InfraError>> {
         Box::pin(async move { self.of(node).disks()?.disk_activity(node).await })
     }
 
     fn probe_disk<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         operation: DiskOperation,
     ) -> BoxFuture<'a, Result<DiskSample, InfraError>> {
         Box::pin(async move { self.of(node).disks()?.probe_disk(node, operation).await })
     }
 
-    fn write_markers<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn write_markers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).disks()?.write_markers(node).await })
     }
 }
@@ -338,13 +342,13 @@ impl Disks for Router {
 impl Dns for Router {
     fn set_dns_fault<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         fault: Option<&'a DnsFault>,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.of(node).dns()?.set_dns_fault(node, fault).await })
     }
 
-    fn probe_dns<'a>(&'a self, node: &'a str, name: &'a str) -> BoxFuture<'a, Result<DnsResult, InfraError>> {
+    fn probe_dns<'a>(&'a self, node: &'a NodeName, name: &'a str) -> BoxFuture<'a, Result<DnsResult, InfraError>> {
         Box::pin(async move { self.of(node).dns()?.probe_dns(node, name).await })
     }
 }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use trialnet_agent::net::proxy::{ThroughputProbe, unknown_link};
 use trialnet_agent::supervise::local::protocol::LocalRequest;
+use trialnet_model::NodeName;
 use trialnet_model::definition::spec::{Addresses, NodeAddresses, NodeRequest, SOCKETS};
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
@@ -35,7 +36,7 @@ const WILDCARD_PORTS: Range<u16> = 10_000..32_768;
 const WILDCARD_PORTS_PER_SLOT: usize = 180;
 
 /// Returns the socket address of a node's port.
-pub(super) fn port_address(addresses: &Addresses, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
+pub(super) fn port_address(addresses: &Addresses, node: &NodeName, port: &str) -> Result<SocketAddr, InfraError> {
     if let Some(own) = addresses.nodes.get(node)
         && let Some(&number) = own.ports.get(port)
     {
@@ -342,7 +343,7 @@ mod tests {
     fn requests(count: usize, number: u16) -> Vec<NodeRequest> {
         (0..count)
             .map(|i| NodeRequest {
-                node: format!("n-{i}"),
+                node: format!("n-{i}").into(),
                 ports: vec![Port::new("p2p", number), Port::new("rpc", number + 1)],
                 volumes: vec!["data".to_owned()],
             })
@@ -351,8 +352,8 @@ mod tests {
 
     fn link(from: usize, to: usize) -> LinkId {
         LinkId {
-            from: format!("n-{from}"),
-            to: format!("n-{to}"),
+            from: format!("n-{from}").into(),
+            to: format!("n-{to}").into(),
             port: "p2p".to_owned(),
         }
     }

@@ -8,11 +8,11 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::net::UdpSocket;
 use trialnet_agent::net::relay::forward_udp;
 use trialnet_backend::{BoxFuture, Clients, unsupported};
-use trialnet_model::Ms;
 use trialnet_model::definition::spec::{Addresses, NodeRequest};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::port::{PortSample, PortShapes};
 use trialnet_model::sync::lock;
+use trialnet_model::{Ms, NodeName};
 
 use super::Local;
 use super::address::{client_ip, port_address};
@@ -58,7 +58,7 @@ fn require_client_ip(node: IpAddr) -> Result<IpAddr, InfraError> {
 }
 
 impl Clients for Local {
-    fn host_address(&self, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
+    fn host_address(&self, node: &NodeName, port: &str) -> Result<SocketAddr, InfraError> {
         let direct = port_address(self.addresses(), node, port)?;
         Ok(SocketAddr::new(require_client_ip(direct.ip())?, direct.port()))
     }
@@ -69,7 +69,7 @@ impl Clients for Local {
 
     fn probe_port<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         port: &'a str,
         timeout: Ms,
     ) -> BoxFuture<'a, Result<Vec<PortSample>, InfraError>> {

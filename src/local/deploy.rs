@@ -15,8 +15,8 @@ use trialnet_model::Plan;
 use trialnet_model::definition::spec::{Addresses, Job, JobOutput, NodeRequest, NodeSpec, SCRATCH};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
-use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
+use trialnet_secrets as secrets;
 use trialnet_tasks::try_join_all;
 
 use super::{Local, SLOW_REQUEST_TIMEOUT, address, blocking, exposure, home, traffic};
@@ -181,7 +181,7 @@ impl Deployer for Local {
             let options = &self.shared.options;
             // Node names do not start with a dot.
             let scratch = format!(".job-{}", job.name.replace('/', "."));
-            let name = job.node.as_ref().unwrap_or(&scratch);
+            let name = job.node.as_deref().unwrap_or(&scratch);
             let volumes = job.volumes.clone();
             self.write_home(name, move |dir| home::create_volumes(dir, &volumes))
                 .await?;

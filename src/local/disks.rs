@@ -9,6 +9,7 @@ use trialnet_agent::data::disk::server::{DiskRequest, SUBCOMMAND};
 use trialnet_agent::supervise::protocol::NodeDef;
 use trialnet_agent::wire::Helper;
 use trialnet_backend::{BoxFuture, Disks, unsupported};
+use trialnet_model::NodeName;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::disk::{DiskActivity, DiskFault, DiskOperation, DiskSample};
@@ -72,7 +73,7 @@ impl Local {
         })
     }
 
-    fn disk_server(&self, node: &str) -> Result<Arc<DiskServer>, InfraError> {
+    fn disk_server(&self, node: &NodeName) -> Result<Arc<DiskServer>, InfraError> {
         let server = lock(&self.shared.disk_servers).get(node).cloned();
         server.ok_or_else(|| unsupported("inject disk faults that are not in the plan").on_node(node))
     }
@@ -99,7 +100,11 @@ impl Local {
 }
 
 impl Disks for Local {
-    fn set_disk_faults<'a>(&'a self, node: &'a str, faults: &'a [DiskFault]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_disk_faults<'a>(
+        &'a self,
+        node: &'a NodeName,
+        faults: &'a [DiskFault],
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let server = self.disk_server(node)?;
             let mut active = server.faults.lock().await;
@@ -109,7 +114,7 @@ impl Disks for Local {
         })
     }
 
-    fn control_disk<'a>(&'a self, node: &'a str, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control_disk<'a>(&'a self, node: &'a NodeName, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let server = self.disk_server(node)?;
             server
@@ -119,7 +124,7 @@ impl Disks for Local {
         })
     }
 
-    fn disk_activity<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<DiskActivity, InfraError>> {
+    fn disk_activity<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<DiskActivity, InfraError>> {
         Box::pin(async move {
             let server = self.disk_server(node)?;
             server.helper.request(DiskRequest::ReadActivity, REQUEST_TIMEOUT).await
@@ -128,13 +133,13 @@ impl Disks for Local {
 
     fn probe_disk<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         operation: DiskOperation,
     ) -> BoxFuture<'a, Result<DiskSample, InfraError>> {
         Box::pin(async move { probe::measure(self.disk_server(node)?.mount.clone(), operation).await })
     }
 
-    fn write_markers<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn write_markers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { probe::write_markers(self.disk_server(node)?.mount.clone()).await })
     }
 }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use trialnet_agent::data::{files, large_files};
+use trialnet_files::confined::ConfinedDir;
 use trialnet_host::binary::{find_program, is_executable};
 use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
 use trialnet_model::definition::spec::{Content, File, NodeSpec, Program};
 use trialnet_model::error::{Context, InfraCode, InfraError};
-use trialnet_files::confined::ConfinedDir;
 
 /// Checks that trialnet's own executable and the binaries of all components exist.
 ///
@@ -133,7 +133,7 @@ mod tests {
 
     fn spec(program: Program, files: Vec<File>) -> NodeSpec {
         NodeSpec {
-            name: "a".to_owned(),
+            name: "a".into(),
             components: vec![Component {
                 name: "node".to_owned(),
                 program,

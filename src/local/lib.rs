@@ -295,7 +295,7 @@ impl Local {
         reserved.unwrap_or_else(|| NONE.get_or_init(Addresses::default))
     }
 
-    fn with_node<T>(&self, node: &str, read: impl FnOnce(&TrackedNode) -> T) -> Result<T, InfraError> {
+    fn with_node<T>(&self, node: &NodeName, read: impl FnOnce(&TrackedNode) -> T) -> Result<T, InfraError> {
         match lock(&self.shared.nodes).get(node) {
             Some(tracked) => Ok(read(tracked)),
             None => Err(InfraError::new(InfraCode::Io, "the network has no node with this name").on_node(node)),
@@ -369,7 +369,7 @@ impl Shared {
         }
     }
 
-    fn on_node_event(&self, node: &str, event: NodeEvent) {
+    fn on_node_event(&self, node: &NodeName, event: NodeEvent) {
         // Any exit status counts: a launcher script hides that its child was killed.
         if matches!(event, NodeEvent::Exited { requested: false, .. }) && lock(&self.oom_kills).poll() {
             self.record(resources::oom_killed(Some(node)).into());
@@ -390,7 +390,7 @@ impl Shared {
         }
     }
 
-    fn track_process(&self, node: &str, component: String, generation: u32, process: ProcessId) {
+    fn track_process(&self, node: &NodeName, component: String, generation: u32, process: ProcessId) {
         if let Some(node) = lock(&self.nodes).get_mut(node) {
             node.processes.insert(component, (generation, process));
         }

@@ -32,7 +32,7 @@ impl Local {
     /// Sends the local supervisor a request about a node, or about one of its components.
     pub(super) async fn node_request<T: DeserializeOwned>(
         &self,
-        node: &str,
+        node: &NodeName,
         component: Option<&str>,
         request: SupervisorRequest,
         timeout: Duration,
@@ -47,7 +47,7 @@ impl Local {
 
     async fn volume_request<T: DeserializeOwned>(
         &self,
-        node: &str,
+        node: &NodeName,
         request: SupervisorRequest,
     ) -> Result<T, InfraError> {
         self.node_request(node, None, request, SLOW_REQUEST_TIMEOUT).await
@@ -55,7 +55,7 @@ impl Local {
 }
 
 impl Nodes for Local {
-    fn control<'a>(&'a self, node: &'a str, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control<'a>(&'a self, node: &'a NodeName, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let mut component = None;
             let mut timeout = REQUEST_TIMEOUT;
@@ -90,7 +90,7 @@ impl Nodes for Local {
         })
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+    fn state<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move {
             self.with_node(node, |tracked| {
                 let components = tracked.spec.components.iter().map(|component| {
@@ -110,7 +110,7 @@ impl Nodes for Local {
         })
     }
 
-    fn executables<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+    fn executables<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
         Box::pin(async move {
             let mut components = self.state(node).await?.components;
             components.retain(|component| component.run != ExecutionState::Gone);
@@ -120,21 +120,21 @@ impl Nodes for Local {
         })
     }
 
-    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &NodeName, port: &str) -> Result<Endpoint, InfraError> {
         address::port_address(self.addresses(), node, port).map(Endpoint::from)
     }
 
-    fn log(&self, node: &str, component: &str) -> PathBuf {
+    fn log(&self, node: &NodeName, component: &str) -> PathBuf {
         files::log_path(&self.shared.options.run_dir, node, component)
     }
 
-    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn sync_logs<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(self.request(LocalRequest::SyncLogs(node.to_owned()), SLOW_REQUEST_TIMEOUT))
     }
 
     fn exec<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         component: &'a str,
         exec: &'a Exec,
     ) -> BoxFuture<'a, Result<ExecOutput, InfraError>> {
@@ -145,7 +145,7 @@ impl Nodes for Local {
             let component = found.ok_or_else(|| unknown_component(node, component))?;
             let home = options.home(node);
             let mut env: BTreeMap<_, _> = component.env.clone().into_iter().chain(exec.env.clone()).collect();
-            env.insert(trialnet_host::COMMAND_VARIABLE.to_owned(), node.to_owned());
+            env.insert(trialnet_host::COMMAND_VARIABLE.to_owned(), node.to_string());
             let task = Task {
                 binary: home::resolve_binary(&component.program, &options.exe)?,
                 aliases: component.program.aliases(),
@@ -248,7 +248,7 @@ impl Links for Local {
 
 impl Volumes for Local {
     /// Deletes a node's data in trialnet's own process. In the local supervisor, this would block other requests.
-    fn wipe<'a>(&'a self, node: &'a str, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn wipe<'a>(&'a self, node: &'a NodeName, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             if self.with_node(node, |tracked| tracked.live_processes().next().is_some())? {
                 let message = "the node is running; stop it before wiping its data";
@@ -265,14 +265,14 @@ impl Volumes for Local {
         })
     }
 
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn corrupt<'a>(&'a self, node: &'a NodeName, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             self.volume_request(node, SupervisorRequest::Corrupt(damages.to_vec()))
                 .await
         })
     }
 
-    fn copy<'a>(&'a self, node: &'a str, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn copy<'a>(&'a self, node: &'a NodeName, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let request = SupervisorRequest::Copy(op.clone());
             let timeout = SLOW_REQUEST_TIMEOUT + op.extra_time();
@@ -280,7 +280,7 @@ impl Volumes for Local {
         })
     }
 
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+    fn read<'a>(&'a self, node: &'a NodeName, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         Box::pin(async move {
             self.volume_request(node, SupervisorRequest::Read(file.to_owned()))
                 .await
@@ -288,7 +288,7 @@ impl Volumes for Local {
     }
 
     /// Hashes the node's matching files in trialnet's own process, independently of the supervisor that corrupts them.
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
+    fn digests<'a>(&'a self, node: &'a NodeName, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
         Box::pin(async move {
             let Some(volume) = self.with_node(node, |tracked| tracked.spec.volumes.first().cloned())? else {
                 return Ok(Vec::new());
@@ -302,7 +302,7 @@ impl Volumes for Local {
 }
 
 impl Clocks for Local {
-    fn set_clock<'a>(&'a self, node: &'a str, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_clock<'a>(&'a self, node: &'a NodeName, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             self.node_request(node, None, SupervisorRequest::SkewClock(skew), REQUEST_TIMEOUT)
                 .await

@@ -41,8 +41,8 @@ mod tests {
     #[tokio::test]
     async fn an_unreserved_link_is_reported() {
         let link = LinkId {
-            from: "a".to_owned(),
-            to: "b".to_owned(),
+            from: "a".into(),
+            to: "b".into(),
             port: "p2p".to_owned(),
         };
         let error = links(&Addresses::default(), &[link], Ms(50).into()).await.unwrap_err();

@@ -138,16 +138,16 @@ mod tests {
             volumes: BTreeMap::new(),
         };
         let link = LinkId {
-            from: "a".to_owned(),
-            to: "b".to_owned(),
+            from: "a".into(),
+            to: "b".into(),
             port: "p2p".to_owned(),
         };
         let addresses = Addresses {
-            nodes: BTreeMap::from([("a".to_owned(), node(1)), ("b".to_owned(), node(2))]),
+            nodes: BTreeMap::from([("a".into(), node(1)), ("b".into(), node(2))]),
             links: BTreeMap::from([(link, PROXY.parse().unwrap())]),
             ..Addresses::default()
         };
-        let by_node = BTreeMap::from([(holder.to_owned(), sockets.to_vec())]);
+        let by_node = BTreeMap::from([(holder.into(), sockets.to_vec())]);
         classify(&addresses, sockets, &by_node)
     }
 

@@ -376,7 +376,10 @@ fn push_bounded(lines: &mut VecDeque<Vec<u8>>, capacity: usize, line: &[u8]) {
 pub fn explain_output(output: &ExecOutput) -> String {
     let logs = [&output.stderr, &output.stdout].map(|text| ExitLog::from_bytes(text.as_bytes()));
     let tail = logs.iter().map(ExitLog::tail).find(|tail| !tail.is_empty());
-    explanation(logs.iter().find_map(ExitLog::cause).as_deref(), &tail.unwrap_or_default())
+    explanation(
+        logs.iter().find_map(ExitLog::cause).as_deref(),
+        &tail.unwrap_or_default(),
+    )
 }
 
 #[cfg(test)]

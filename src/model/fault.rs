@@ -25,13 +25,13 @@ pub use self::disruption::*;
 pub use self::impact::Impact;
 pub use self::mechanism::Mechanism;
 use crate::plan::upgrade::Proposal;
-use crate::{Ms, NodeName};
+use crate::{Ms, NodeName, StepId};
 
 /// A fault in a plan: its actions, target nodes and duration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Fault {
     /// The fault's unique ID; for a step's fault, the step's ID.
-    pub id: String,
+    pub id: StepId,
     /// The fault's keyword in the scenario, such as `kill`. It is only displayed; no behavior depends on it.
     pub keyword: String,
     /// A description for reports, without the duration. The placeholders `{targets}` and `{links}` are filled in for
@@ -76,7 +76,7 @@ impl Fault {
         duration: FaultDuration,
     ) -> Self {
         Self {
-            id: id.to_owned(),
+            id: id.into(),
             keyword: keyword.to_owned(),
             description: format!("{keyword} {{targets}}"),
             disruptions,

@@ -24,6 +24,7 @@ pub mod sync;
 pub mod verdict;
 
 mod keyword;
+mod name;
 // The tests of this crate cannot use `trialnet_testutil::sample`, whose types belong to the build without tests.
 #[cfg(test)]
 #[expect(
@@ -50,6 +51,7 @@ pub use kubernetes::{
     AgentRequirements, Attach, AttachGroup, Isolation, Kubernetes, LinkFaults, MEMORY_STORAGE, NodePorts, ObjectPatch,
     ObserveFrom, PatchKind, Provider, PullPolicy, PullSecret, Resources, containers,
 };
+pub use name::{GroupName, NodeName, StepId};
 pub use plan::expect::*;
 pub use plan::keys::{KeySecret, KeySeed};
 pub use plan::network::*;

@@ -30,8 +30,8 @@ use serde::{Deserialize, Serialize};
 use crate::capability::Capability;
 use crate::{
     Action, AgentRequirements, BackendKind, Chaos, Disruption, Fault, FaultDuration, Impairment, Invariants,
-    KubeNodeAction, Kubernetes, LinkFaults, Ms, Network, Node, NodeName, ProcessAction, Repeat, Step, Tx, TxBody,
-    Version, VolumeCondition, verdict,
+    KubeNodeAction, Kubernetes, LinkFaults, Ms, Network, Node, NodeName, ProcessAction, Repeat, Step, StepId, Tx,
+    TxBody, Version, VolumeCondition, verdict,
 };
 
 /// The version of the scenario language. Stored files have their own, [`STORED_FORMAT`](crate::STORED_FORMAT).
@@ -287,10 +287,10 @@ impl Plan {
     }
 
     /// Returns the governance upgrade proposals in step order, each with its step and that step's ID.
-    pub fn proposals(&self) -> impl Iterator<Item = (&Step, &str, &upgrade::Proposal)> {
+    pub fn proposals(&self) -> impl Iterator<Item = (&Step, &StepId, &upgrade::Proposal)> {
         self.steps.iter().filter_map(|step| match &step.action {
-            Action::Upgrade(upgrade) => Some((step, upgrade.id.as_str(), upgrade.proposal.as_ref()?)),
-            Action::Fault(fault) => Some((step, fault.id.as_str(), fault.proposal()?)),
+            Action::Upgrade(upgrade) => Some((step, &upgrade.id, upgrade.proposal.as_ref()?)),
+            Action::Fault(fault) => Some((step, &fault.id, fault.proposal()?)),
             _ => None,
         })
     }
@@ -308,13 +308,13 @@ impl Plan {
     }
 
     /// Returns the transfers to other networks, each with the ID of its step.
-    pub fn transfers(&self) -> impl Iterator<Item = (&str, &crate::plan::ibc::Transfer)> {
+    pub fn transfers(&self) -> impl Iterator<Item = (&StepId, &crate::plan::ibc::Transfer)> {
         self.steps.iter().filter_map(|step| match &step.action {
             Action::Tx(Tx {
                 id,
                 body: TxBody::Transfer(transfer),
                 ..
-            }) => Some((id.as_str(), transfer)),
+            }) => Some((id, transfer)),
             _ => None,
         })
     }

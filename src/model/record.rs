@@ -25,7 +25,7 @@ use crate::codes::FindingCode;
 use crate::error::InfraError;
 use crate::record::reading::Reading;
 use crate::verdict::{Finding, Report};
-use crate::{BackendKind, Ms, NodeName};
+use crate::{BackendKind, Ms, NodeName, StepId};
 
 /// An event that the engine sends to a run's reporters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -423,14 +423,14 @@ pub enum Record {
     /// What the clients of a checked load, or its audit, have observed since the previous such record.
     Workload {
         /// The ID of the `load` step.
-        id: String,
+        id: StepId,
         /// The observations, in order.
         events: Vec<crate::record::workload::WorkloadEvent>,
     },
     /// A fault changes state.
     Fault {
         /// The fault's ID.
-        id: String,
+        id: StepId,
         /// The new state.
         state: FaultState,
         /// The resolved target nodes.
@@ -444,7 +444,7 @@ pub enum Record {
     /// A node's upgrade or rollback enters a new state.
     Upgrade {
         /// The ID of the `upgrade` step.
-        id: String,
+        id: StepId,
         /// The node that is upgraded or rolled back.
         node: NodeName,
         /// The node's previous version; a key of [`crate::Plan::versions`].
@@ -459,7 +459,7 @@ pub enum Record {
     /// A `validators` step changes a node's voting power.
     Membership {
         /// The ID of the `validators` step.
-        id: String,
+        id: StepId,
         /// The node that owns the validator key.
         node: NodeName,
         /// The new voting power; 0 removes the node from the validator set.
@@ -470,7 +470,7 @@ pub enum Record {
     /// An upgrade proposal that trialnet submitted to the chain's governance enters a new state.
     Proposal {
         /// The ID of the step that submitted the proposal.
-        id: String,
+        id: StepId,
         /// The upgrade plan's name.
         plan: String,
         /// The height at which the upgrade plan halts the nodes.
@@ -481,7 +481,7 @@ pub enum Record {
     /// A transaction of a `tx` step.
     Tx {
         /// The ID of the `tx` step.
-        id: String,
+        id: StepId,
         /// What happened to the transaction.
         event: TxEvent,
     },
@@ -495,7 +495,7 @@ pub enum Record {
     /// An upgrade has passed its last health check, and the engine has compared the chain before and after it.
     Release {
         /// The ID of the `upgrade` step.
-        id: String,
+        id: StepId,
         /// What the upgrade has changed.
         note: Box<release::ReleaseNote>,
     },
@@ -559,7 +559,7 @@ pub enum Record {
     /// The totals of a `load` step, twice a second and at its end.
     Load {
         /// The ID of the `load` step.
-        id: String,
+        id: StepId,
         /// The totals so far.
         #[serde(flatten)]
         counts: crate::record::load::LoadCounts,
@@ -577,7 +577,7 @@ pub enum Record {
     /// are committed. Blocks that were first observed together may share the record of the highest one.
     LoadBlock {
         /// The ID of the `load` step.
-        id: String,
+        id: StepId,
         /// The block's height.
         height: u64,
         /// How long ago a quorum was first observed at this height.
@@ -593,7 +593,7 @@ pub enum Record {
     /// A lookup has found a tracked transaction of a `load` step in a block, which may not be final yet.
     LoadTxResult {
         /// The ID of the `load` step.
-        id: String,
+        id: StepId,
         /// The block's height.
         height: u64,
         /// The quorum height when a node accepted the transaction; 0 if it is unknown.
@@ -606,12 +606,12 @@ pub enum Record {
     /// Recorded when the node that accepted the transaction first answers a query about it.
     Followed {
         /// The ID of the `load` step that sent the transaction.
-        id: String,
+        id: StepId,
     },
     /// A transaction of a `load` step that the engine was tracking is now committed on the node that accepted it.
     Committed {
         /// The ID of the `load` step that sent the transaction.
-        id: String,
+        id: StepId,
         /// The time from sending the transaction until the engine observed its commit. The observation may be up to 100
         /// ms late.
         after: Ms,
@@ -620,7 +620,7 @@ pub enum Record {
     /// node had reported as committed.
     CommitsRechecked {
         /// The ID of the `load` step that sent the transactions.
-        id: String,
+        id: StepId,
         /// The node that had reported the commits.
         node: NodeName,
         /// How many transactions are still in the same block.
@@ -636,7 +636,7 @@ pub enum Record {
     /// A node has reported these results of final transactions.
     TxResults {
         /// The ID of the `tx` or `load` step that sent the transactions.
-        id: String,
+        id: StepId,
         /// The node that was asked.
         node: NodeName,
         /// The results.
@@ -645,7 +645,7 @@ pub enum Record {
     /// The closing audit has found these tracked transactions in no final block, although a node has accepted them.
     Uncommitted {
         /// The ID of the `tx` or `load` step that sent the transactions.
-        id: String,
+        id: StepId,
         /// The transactions, oldest first.
         txs: Vec<tx::UncommittedTx>,
     },

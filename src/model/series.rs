@@ -19,7 +19,7 @@ pub use self::counter::{Counter, Subscription};
 pub use self::statistics::{Statistic, Statistics, round_to_digits};
 pub use self::unit::Unit;
 use crate::record::reading::{MetricSelector, Predicate, text_of};
-use crate::{Action, Bounds, Condition, Ms, NodeName, Plan};
+use crate::{Action, Bounds, Condition, Ms, NodeName, Plan, StepId};
 
 /// The interval at which the engine measures the nodes' CPU and memory usage, and scrapes their metrics.
 pub const MEASUREMENT_INTERVAL: Ms = Ms::secs(1);
@@ -295,7 +295,7 @@ pub struct SeriesReport {
     pub node: Option<NodeName>,
     /// The ID of the load that the series belongs to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub load: Option<String>,
+    pub load: Option<StepId>,
     /// The [reported statistics](Series::reported_statistics) for which there are enough values.
     pub statistics: BTreeMap<Statistic, f64>,
 }

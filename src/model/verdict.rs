@@ -1,5 +1,6 @@
 //! Verdicts and findings: the schema of `verdict.json`.
 
+use crate::StepId;
 use crate::codes::FindingCode;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -82,7 +83,7 @@ pub struct Finding {
     /// When the problem began, in milliseconds since the network became ready (negative if earlier).
     pub since_ms: i64,
     /// The IDs of the faults that were active at the time of the finding.
-    pub faults: Vec<String>,
+    pub faults: Vec<StepId>,
     /// The index of the step that the finding is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<usize>,
@@ -325,7 +326,7 @@ pub enum StepEnd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultReport {
     /// The fault's ID.
-    pub id: String,
+    pub id: StepId,
     /// The fault's keyword in the scenario, such as `kill`.
     pub kind: String,
     /// The nodes that the fault acted on.
@@ -361,7 +362,7 @@ pub struct FaultReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeReport {
     /// The upgrade's ID.
-    pub id: String,
+    pub id: StepId,
     /// The index of the upgrade's step.
     pub step: usize,
     /// The target version.

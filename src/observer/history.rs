@@ -148,7 +148,7 @@ pub async fn read_block_txs(rpc: &Rpc, height: u64) -> Result<BlockTxs, RpcError
 /// validator address.
 pub(crate) async fn read_double_signs(
     rpc: &Rpc,
-    node: &str,
+    node: &NodeName,
     header: &Header,
     validators: &BTreeMap<String, NodeName>,
 ) -> Result<Vec<Record>, RpcError> {
@@ -156,7 +156,7 @@ pub(crate) async fn read_double_signs(
     let records = found.into_iter().map(|signed| Record::DoubleSign {
         node: node.to_owned(),
         height: header.height,
-        validator: validators.get(&signed.address).cloned().unwrap_or(signed.address),
+        validator: validators.get(&signed.address).map_or(signed.address, String::from),
         signed_height: signed.height,
     });
     Ok(records.collect())
@@ -260,7 +260,7 @@ impl Auditor<'_> {
     }
 
     /// Reads the headers of the consecutive heights at the start of `heights`. Returns the last height that was read.
-    async fn read_headers(&self, node: &str, heights: &[u64]) -> Result<u64, RpcError> {
+    async fn read_headers(&self, node: &NodeName, heights: &[u64]) -> Result<u64, RpcError> {
         let from = heights[0];
         let consecutive = heights
             .iter()
@@ -288,7 +288,7 @@ impl Auditor<'_> {
     }
 
     /// Reads the application state at `height`, or the latest one if the node keeps no other. Returns its height.
-    async fn read_state(&self, node: &str, height: u64) -> Result<u64, RpcError> {
+    async fn read_state(&self, node: &NodeName, height: u64) -> Result<u64, RpcError> {
         let sent = self.clock.now();
         let node = node.to_owned();
         if let Some(hash) = self.rpc.app_state(height).await? {

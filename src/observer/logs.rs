@@ -19,10 +19,10 @@ use memchr::memmem::Finder;
 use memchr::{memchr, memrchr};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use trialnet_secrets::Secrets;
 use trialnet_model::record::Record;
 use trialnet_model::record::reading::compile_regex;
 use trialnet_model::{LogPattern, Ms, NodeName};
+use trialnet_secrets::Secrets;
 use trialnet_tasks as tasks;
 
 pub use self::counter::LineCounter;
@@ -457,7 +457,7 @@ mod tests {
 
     fn source(path: &std::path::Path) -> Source {
         Source {
-            node: "a".to_owned(),
+            node: "a".into(),
             component: "node".to_owned(),
             path: path.to_owned(),
             patterns: vec![
@@ -573,7 +573,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         let unreadable = Source {
-            node: "b".to_owned(),
+            node: "b".into(),
             ..source(&path.join("below-a-file"))
         };
         let (out, mut records) = mpsc::unbounded_channel();

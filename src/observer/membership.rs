@@ -114,8 +114,8 @@ impl Membership {
             return Ok(());
         };
         let named = set.validators.into_iter().map(|validator| {
-            let name = self.config.validators.get(&validator.address).cloned();
-            (name.unwrap_or(validator.key), validator.power)
+            let name = self.config.validators.get(&validator.address);
+            (name.map_or(validator.key, String::from), validator.power)
         });
         let powers: BTreeMap<String, u64> = named.collect();
         if self.last_powers.as_ref() == Some(&powers) && !self.config.tested.contains(&Query::Validators) {

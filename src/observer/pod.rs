@@ -23,10 +23,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::sync::CancellationToken;
-use trialnet_model::Ms;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::definition::spec::ObserverFile;
 use trialnet_model::record::{Record, json_line};
+use trialnet_model::{Ms, NodeName};
 use trialnet_rpc::endpoint::{Endpoint, NodeAccess};
 use trialnet_rpc::{ClientFactory, Protocol};
 use trialnet_tasks as tasks;
@@ -393,7 +393,7 @@ impl NodeAccess for ServicePorts {
 
 /// Resolves a node's `host:port`, with retries. It is called only at startup, because a Service keeps its IP, and a
 /// later DNS failure must not count as a node failure.
-async fn resolve(node: &str, host_port: &str) -> io::Result<SocketAddr> {
+async fn resolve(node: &NodeName, host_port: &str) -> io::Result<SocketAddr> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     loop {
         let reason = match tokio::net::lookup_host(host_port).await {

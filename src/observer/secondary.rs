@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use trialnet_model::NodeName;
 use trialnet_model::record::Record;
 use trialnet_rpc::{Rpc, RpcError, RpcFuture};
 use trialnet_tasks as tasks;
@@ -80,7 +81,7 @@ impl<T: Clone + Send + 'static> SecondaryQuery<T> {
     }
 
     /// Returns a record for the first failure since the query last succeeded.
-    pub(crate) fn take_failure(&mut self, node: &str) -> Option<Record> {
+    pub(crate) fn take_failure(&mut self, node: &NodeName) -> Option<Record> {
         let (result, _) = self.latest.as_ref()?;
         let Err(error) = result else {
             self.is_reported = false;
@@ -138,7 +139,7 @@ mod tests {
         let mut query = SecondaryQuery::<u8>::new("version", |_| Some(Box::pin(async { Err(RpcError::too_large(0)) })));
         for is_first in [true, false] {
             assert_eq!(query.poll(&rpc()).await, None);
-            assert_eq!(query.take_failure("a").is_some(), is_first);
+            assert_eq!(query.take_failure(&"a".into()).is_some(), is_first);
         }
     }
 }

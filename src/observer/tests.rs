@@ -187,7 +187,7 @@ impl Net {
             nodes.push(node);
             addresses.push(address);
             targets.push(Target {
-                node: format!("n{index}"),
+                node: format!("n{index}").into(),
                 endpoint: address.into(),
                 client: trialnet_model::definition::query::BuiltinClient::Cometbft.into(),
             });
@@ -216,7 +216,7 @@ impl Net {
             targets,
             interval,
             timeout: if hangs { Ms(500) } else { HANG_GUARD },
-            validators: BTreeMap::from([("AA".to_owned(), "n0".to_owned())]),
+            validators: BTreeMap::from([("AA".to_owned(), "n0".into())]),
             depth,
             initial_height: Some(1),
             tested: Default::default(),
@@ -345,7 +345,7 @@ async fn new_headers_are_read_while_an_older_request_takes_long() {
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
     let target = Target {
-        node: "n0".to_owned(),
+        node: "n0".into(),
         endpoint: address.into(),
         client: query::BuiltinClient::Cometbft.into(),
     };
@@ -381,7 +381,7 @@ async fn a_node_is_syncing_while_its_answer_is_late() {
         pointer: String::new(),
     });
     let target = Target {
-        node: "n0".to_owned(),
+        node: "n0".into(),
         endpoint: address.into(),
         client: queries.into(),
     };

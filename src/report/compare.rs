@@ -12,7 +12,7 @@ use itertools::Itertools;
 use serde_json::json;
 use trialnet_judge::Judge;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{Ms, count};
+use trialnet_model::{Ms, StepId, count};
 
 use self::measurement::{Measurement, Spread};
 pub use self::threshold::{Threshold, ThresholdResult};
@@ -34,7 +34,7 @@ pub struct RunMetrics {
     pub(crate) versions: BTreeSet<String>,
     pub(crate) report: Report,
     /// The IDs of the faults that upgrade steps use internally to upgrade or roll back a batch of nodes.
-    pub(crate) upgrade_faults: BTreeSet<String>,
+    pub(crate) upgrade_faults: BTreeSet<StepId>,
     /// The interval at which the nodes were polled, which limits the precision of times.
     pub(crate) poll_interval: Ms,
 }

@@ -400,13 +400,16 @@ mod tests {
 
     use super::*;
 
-    fn nodes(prefix: &str, indices: impl IntoIterator<Item = u32>) -> Vec<String> {
-        indices.into_iter().map(|index| format!("{prefix}-{index}")).collect()
+    fn nodes(prefix: &str, indices: impl IntoIterator<Item = u32>) -> Vec<NodeName> {
+        indices
+            .into_iter()
+            .map(|index| format!("{prefix}-{index}").into())
+            .collect()
     }
 
     #[test]
     fn describes_faults() {
-        let split = |parts: Vec<Vec<String>>| {
+        let split = |parts: Vec<Vec<NodeName>>| {
             describe_fault(&sample::fault(
                 "split",
                 sample::partition(parts.clone()),

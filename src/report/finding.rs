@@ -1,6 +1,7 @@
 //! The text of findings and verdicts, shared by the terminal, the summary and JUnit.
 
 use itertools::Itertools;
+use trialnet_model::StepId;
 use trialnet_model::verdict::{Finding, Report, Verdict};
 
 use crate::node_names::format_node_names;
@@ -100,14 +101,14 @@ pub fn one_line(finding: &Finding, width: usize) -> String {
 }
 
 /// Formats faults as `split (partition on validator-0..3), victim (kill on validator-2)`, or `none`.
-pub(crate) fn fault_names(report: &Report, ids: &[String]) -> String {
+pub(crate) fn fault_names(report: &Report, ids: &[StepId]) -> String {
     if ids.is_empty() {
         return "none".to_owned();
     }
-    let describe = |id: &String| match report.faults.iter().find(|fault| fault.id == *id) {
+    let describe = |id: &StepId| match report.faults.iter().find(|fault| fault.id == *id) {
         Some(fault) if fault.targets.is_empty() => format!("{id} ({})", fault.kind),
         Some(fault) => format!("{id} ({} on {})", fault.kind, format_node_names(&fault.targets)),
-        None => id.clone(),
+        None => id.to_string(),
     };
     ids.iter().map(describe).join(", ")
 }

@@ -117,7 +117,10 @@ fn bears_on(message: &Message, report: &Report) -> bool {
     }
     // A stalled chain may report no error, but repeats what it waits for.
     let is_symptom = finding.class == Class::LivenessFailed && message.lines.len() >= notable::MIN_FREQUENT_LINES;
-    let is_elsewhere = finding.node.as_ref().is_some_and(|node| !message.nodes.contains(node));
+    let is_elsewhere = finding
+        .node
+        .as_ref()
+        .is_some_and(|node| !message.nodes.contains(node.as_str()));
     is_symptom || message.level >= Level::Warning && !(is_elsewhere && finding.class == Class::ExpectationFailed)
 }
 

@@ -199,7 +199,7 @@ mod tests {
         report.findings.clear();
         for node in nodes {
             report.findings.push(Finding {
-                node: node.map(str::to_owned),
+                node: node.map(Into::into),
                 ..sample::fork()
             });
         }
@@ -243,7 +243,7 @@ mod tests {
             let mut report = sample::violated();
             let on = |code, node: &str| Finding {
                 code,
-                node: Some(node.to_owned()),
+                node: Some(node.into()),
                 ..sample::fork()
             };
             report.findings = vec![
@@ -281,7 +281,7 @@ mod tests {
         assert!(wrong(&report, "panic", Some(&[])).contains("expect/tx on a"));
         report.steps[1].state = StepEnd::NotReached;
         assert!(wrong(&report, "panic", Some(&["expect/tx"])).contains("step 2"));
-        report.findings[1].node = Some("b".to_owned());
+        report.findings[1].node = Some("b".into());
         assert!(wrong(&report, "panic", Some(&["expect/tx"])).contains("expect/tx on b"));
     }
 }

@@ -82,7 +82,7 @@ mod tests {
         let of_node = |(index, statistics): (usize, &&[(Statistic, f64)])| SeriesReport {
             name: series.as_str().to_owned(),
             unit: series.unit(),
-            node: Some(format!("validator-{index}")),
+            node: Some(format!("validator-{index}").into()),
             load: None,
             statistics: statistics.iter().copied().collect(),
         };

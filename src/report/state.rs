@@ -7,7 +7,7 @@ use trialnet_model::record::{
     Event, FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::{Class, Finding};
-use trialnet_model::{Capability, Ms, Network, Node, NodeName, Plan, Provider, Start, Step};
+use trialnet_model::{Capability, Ms, Network, Node, NodeName, Plan, Provider, Start, Step, StepId};
 
 /// The state of one network of a run. Times are measured from the start of the run.
 pub struct RunState {
@@ -28,11 +28,11 @@ pub struct RunState {
     pub(crate) backend_wait: Option<String>,
     pub(crate) nodes: IndexMap<NodeName, NodeStatus>,
     /// The faults that are active or whose revert is not verified, in the order of their injection.
-    pub(crate) active_faults: IndexMap<String, ActiveFault>,
+    pub(crate) active_faults: IndexMap<StepId, ActiveFault>,
     /// The IDs of the faults whose injection was verified, even if they have ended since.
-    pub verified_faults: BTreeSet<String>,
+    pub verified_faults: BTreeSet<StepId>,
     /// The IDs of the faults whose revert was verified, or that were skipped.
-    pub ended_faults: BTreeSet<String>,
+    pub ended_faults: BTreeSet<StepId>,
     /// The start time of each running step, by step index.
     pub(crate) running_steps: BTreeMap<usize, Ms>,
     /// The index of the scenario file's last step that has begun, not counting the load of the whole run.
@@ -40,7 +40,7 @@ pub struct RunState {
     /// The findings, in the order in which the judge reported them.
     pub findings: Vec<Finding>,
     /// The IDs of the transactions that at least one node reports as committed.
-    pub(crate) committed_txs: BTreeSet<String>,
+    pub(crate) committed_txs: BTreeSet<StepId>,
     /// The validators against which a node has reported evidence.
     pub(crate) double_signers: BTreeSet<String>,
 }
@@ -190,7 +190,7 @@ impl RunState {
         }
     }
 
-    fn apply_fault(&mut self, id: &str, state: FaultState, targets: &[NodeName]) {
+    fn apply_fault(&mut self, id: &StepId, state: FaultState, targets: &[NodeName]) {
         if id == Network::LATENCY_ID {
             return;
         }
@@ -245,7 +245,7 @@ impl RunState {
     }
 
     /// Returns the ID of an active fault that keeps `node` from writing to its disk, and so may make it exit.
-    pub(crate) fn disk_fault_of(&self, node: &str) -> Option<&String> {
+    pub(crate) fn disk_fault_of(&self, node: &str) -> Option<&StepId> {
         let on_node = self
             .active_faults
             .iter()

@@ -6,7 +6,7 @@ use indexmap::IndexMap;
 use itertools::Itertools;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::record::{FaultState, Phase};
-use trialnet_model::{Ms, count};
+use trialnet_model::{Ms, StepId, count};
 
 use crate::describe::title;
 use crate::node_names::format_node_names;
@@ -135,7 +135,7 @@ impl RunState {
     }
 
     fn describe_faults(&self) -> Vec<String> {
-        let describe = |(id, fault): (&String, &ActiveFault)| {
+        let describe = |(id, fault): (&StepId, &ActiveFault)| {
             let (targets, age) = (format_node_names(&fault.targets), self.format_age(fault.since));
             format!(
                 "{id} ({} on {targets}, {age}{})",
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn a_slow_port_forward_does_not_reduce_the_number_of_running_nodes() {
         let slow = Record::RpcFailure {
-            node: "validator-0".to_owned(),
+            node: "validator-0".into(),
             sent: Ms(200),
             cause: trialnet_model::record::RpcFailure::Opening,
             detail: String::new(),
@@ -236,7 +236,13 @@ mod tests {
     fn each_starting_node_is_shown_with_what_it_waits_for() {
         let waiting = |node: &str, reason: Option<&str>| {
             let (node, reason) = (node.to_owned(), reason.map(str::to_owned));
-            sample::at(10, Record::PodWaiting { node, reason })
+            sample::at(
+                10,
+                Record::PodWaiting {
+                    node: node.into(),
+                    reason,
+                },
+            )
         };
         let records = [
             sample::at(0, Record::Phase(Phase::Starting)),

@@ -7,7 +7,7 @@ use trialnet_model::duration::format_seconds;
 use trialnet_model::record::load::LoadGoal;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
-use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, Window, count};
+use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, StepId, Window, count};
 
 use crate::describe::{describe_condition, describe_step};
 use crate::node_names::format_node_names;
@@ -156,7 +156,7 @@ pub(crate) fn label_as_sent(plan: &Plan, step: &Step, result: Option<&StepReport
     let rendered = result.and_then(|result| result.rendered.as_ref());
     let rendered = rendered.map(|text| ellipsize(&text.replace('\n', " "), 160));
     // The reader has not chosen a default ID, and would not recognize it.
-    let fault_name = |id: &String| match plan.faults().find(|(_, fault)| fault.id == *id) {
+    let fault_name = |id: &StepId| match plan.faults().find(|(_, fault)| fault.id == *id) {
         Some((step, fault)) if *id == format!("step-{}", step.index + 1) => {
             match plan
                 .faults()
@@ -167,7 +167,7 @@ pub(crate) fn label_as_sent(plan: &Plan, step: &Step, result: Option<&StepReport
                 _ => format!("the {} of step {}", fault.keyword, step.index + 1),
             }
         }
-        _ => id.clone(),
+        _ => id.to_string(),
     };
     match (&step.name, &step.action) {
         (Some(name), _) => name.clone(),

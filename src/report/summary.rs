@@ -9,10 +9,10 @@ mod rows;
 use std::path::{Path, PathBuf};
 
 use itertools::Itertools;
+use trialnet_logs::crash::{CAUSE_LABEL, FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::definition::Definition;
 use trialnet_model::duration::format_seconds;
 use trialnet_model::error::InfraCode;
-use trialnet_logs::crash::{CAUSE_LABEL, FATAL_LINE_LABEL, TAIL_LABEL};
 use trialnet_model::record::exhaustion::is_exhaustion;
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{FaultReport, Finding, ObligationState, Report, StepEnd, Verdict};

@@ -20,8 +20,8 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 use trialnet_host::env;
 use trialnet_model::error::with_causes;
-use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
+use trialnet_secrets as secrets;
 
 use crate::text::prefixed;
 

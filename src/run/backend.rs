@@ -7,10 +7,12 @@ use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedSender;
 use trialnet_backend::Deployer;
 use trialnet_engine::Keep;
+use trialnet_host::env;
 use trialnet_kubernetes::access::Feature;
 use trialnet_kubernetes::kube_nodes::KubeNodeDemand;
 use trialnet_kubernetes::{CreatedCluster, KubernetesOptions};
 use trialnet_local::{Local, LocalOptions};
+use trialnet_model::Ms;
 use trialnet_model::fault::Mechanism;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::quorum::effects::nets_of;
@@ -19,8 +21,6 @@ use trialnet_model::{
     Action, BackendKind, Capability, Disruption, Isolation, KubeNodeAction, NodeName, Persistence, Plan, ProcessAction,
     Removal, ScenarioPlan, Start, quorum,
 };
-use trialnet_host::env;
-use trialnet_model::{Ms};
 use trialnet_state::StateDir;
 
 use crate::options::RunOptions;

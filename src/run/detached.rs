@@ -20,13 +20,13 @@ use trialnet_control::{LiveRun, RunHandle};
 use trialnet_engine::Cancel;
 use trialnet_host::process_table::ProcessId;
 use trialnet_model::error::{Context as _, InfraCode, with_causes};
-use trialnet_secrets::{self as secrets, Secrets};
 use trialnet_model::record::{Event, Record, json_line};
 use trialnet_model::{Ms, ScenarioPlan};
 use trialnet_report::exit;
 use trialnet_report::layout::RunDirError;
 use trialnet_scenario::script::to_session;
 use trialnet_scenario::{Diagnostics, LoadedScenario};
+use trialnet_secrets::{self as secrets, Secrets};
 use trialnet_tasks as tasks;
 
 use crate::launch::Launch;

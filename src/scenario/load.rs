@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use toml::de::DeTable;
 use toml_edit::DocumentMut;
-use trialnet_model::codes::scenario as code;
 use trialnet_files::text::normalize;
+use trialnet_model::codes::scenario as code;
 
 use crate::compile::{LoadedScenario, compile};
 use crate::compose::installed::{FindVersion, choose_versions};

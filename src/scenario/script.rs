@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use toml_edit::Table;
-use trialnet_model::codes::scenario as code;
 use trialnet_files::text::normalize;
+use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::sent::SentStep;
-use trialnet_model::{Action, Condition, Ms, Plan, Step};
+use trialnet_model::{Action, Condition, Ms, Plan, Step, StepId};
 
 use self::settings::Settings;
 pub use self::settings::{PreparedNodes, PreparedResource};
@@ -68,7 +68,7 @@ pub struct Position {
     /// The time since the run began.
     pub elapsed: Ms,
     /// The IDs of the faults whose revert has been verified, or that were skipped.
-    pub ended_faults: BTreeSet<String>,
+    pub ended_faults: BTreeSet<StepId>,
 }
 
 /// A valid step that the run has not accepted yet.

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::ChainSet;
+use trialnet_files::text::{self, MAX_TOML};
 use trialnet_model::BackendKind;
 use trialnet_model::codes::scenario as code;
-use trialnet_files::text::{self, MAX_TOML};
 
 use crate::compile::build_plan;
 use crate::compose::bases::{extend_services, read_lineage, read_scenario};

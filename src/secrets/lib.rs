@@ -164,8 +164,8 @@ pub fn keep_names(plan: &ScenarioPlan) {
     let mut names = Vec::new();
     let mut words = BTreeSet::new();
     for plan in plan.networks() {
-        names.extend(plan.target_names().cloned());
-        names.extend(plan.network.nodes.iter().map(|node| node.group.clone()));
+        names.extend(plan.target_names().map(String::from));
+        names.extend(plan.network.nodes.iter().map(|node| node.group.to_string()));
         names.extend([plan.network.chain.clone(), plan.network.chain_name().to_owned()]);
         let json = serde_json::to_string(plan).expect("all map keys in a plan are strings");
         let all = json.split(|char| !is_name_character(char));

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use trialnet_chain::{Chain, HOME};
-use trialnet_model::Plan;
 use trialnet_files::confined::{ConfinedDir, quote};
 use trialnet_model::stored::Versioned;
+use trialnet_model::{NodeName, Plan};
 
 use crate::{Manifest, StateDir};
 
@@ -25,7 +25,7 @@ type Listing = BTreeMap<String, BTreeSet<String>>;
 #[derive(Default, Serialize, Deserialize)]
 struct Inventory {
     /// The files of each node, by its name.
-    homes: BTreeMap<String, Listing>,
+    homes: BTreeMap<NodeName, Listing>,
 }
 
 /// Lists the files of the stopped nodes of `manifest`, whose homes are in the directory `homes`.
@@ -36,7 +36,7 @@ pub fn write_inventory(homes: &Path, manifest: &Manifest) -> io::Result<()> {
     let homes = ConfinedDir::open(homes)?;
     let mut inventory = Inventory::default();
     for node in &manifest.plan.network.nodes {
-        if let Ok(home) = homes.open_dir(Path::new(&node.name).join(HOME)) {
+        if let Ok(home) = homes.open_dir(Path::new(node.name.as_str()).join(HOME)) {
             inventory.homes.insert(node.name.clone(), list_tree(&home));
         }
     }
@@ -60,7 +60,7 @@ pub fn check_saved_homes(plan: &Plan, chain: &dyn Chain) -> io::Result<()> {
     }
     data_paths.extend(definition.signing_state.unwrap_or_default());
     for name in plan.network.data.heights.keys() {
-        let home = match homes.open_dir(Path::new(name).join(HOME)) {
+        let home = match homes.open_dir(Path::new(name.as_str()).join(HOME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(io::Error::new(error.kind(), format!("the home of {name} is missing")));
             }

@@ -17,13 +17,13 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use trialnet_chain::{Chain, HOME};
-use trialnet_model::Plan;
-use trialnet_model::definition::spec::JobOutput;
 use trialnet_files::archive::{self, Selection, reject};
 use trialnet_files::confined::ConfinedDir;
 use trialnet_files::text;
+use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError};
+use trialnet_model::{NodeName, Plan};
 
 pub use self::identity::{find_rendered_genesis, hash_copied_genesis, identify_accounts, restore_genesis};
 pub use self::inventory::{check_saved_homes, write_inventory};
@@ -38,13 +38,13 @@ pub struct Manifest {
     /// The plan of the run, with its sent steps and the configuration keys that the chain has detected.
     pub plan: Plan,
     /// The nodes and services whose files are saved, each with its last height (0 for a service).
-    pub heights: BTreeMap<String, u64>,
+    pub heights: BTreeMap<NodeName, u64>,
     /// The hashes that the nodes have reported.
     #[serde(default)]
     pub hashes: SavedHashes,
     /// The version that each node has run last, if the run has upgraded any. Only a [`StateDir`] stores them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub versions: BTreeMap<String, String>,
+    pub versions: BTreeMap<NodeName, String>,
     /// The secret from which all private keys derive.
     pub key_secret: [u8; 32],
     /// The Unix time, in seconds, at which the setup of the chain's first run began.

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use trialnet_chain::HOME;
 use trialnet_files::confined::ConfinedDir;
 use trialnet_files::text;
+use trialnet_model::NodeName;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::stored::{Format, ReadError, Versioned};
 
@@ -50,7 +51,7 @@ pub struct Session {
 impl Manifest {
     /// Notes the nodes and services that were `killed` before they had shut down. The next run then does not require
     /// the blocks that they may have lost.
-    pub fn mark_killed(&mut self, mut killed: BTreeSet<String>) {
+    pub fn mark_killed(&mut self, mut killed: BTreeSet<NodeName>) {
         killed.retain(|name| self.heights.contains_key(name));
         for name in &killed {
             self.heights.insert(name.clone(), 0);
@@ -68,9 +69,9 @@ impl Manifest {
     }
 }
 
-fn read_kill_list(dir: &ConfinedDir) -> io::Result<BTreeSet<String>> {
+fn read_kill_list(dir: &ConfinedDir) -> io::Result<BTreeSet<NodeName>> {
     match dir.open_file(Path::new(HOMES).join(KILL_LIST)) {
-        Ok(file) => Ok(io::read_to_string(file)?.lines().map(str::to_owned).collect()),
+        Ok(file) => Ok(io::read_to_string(file)?.lines().map(NodeName::from).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
         Err(error) => Err(error),
     }
@@ -373,9 +374,9 @@ pub(crate) mod tests {
             let temp = tempfile::tempdir().unwrap();
             let mut saved = manifest(1);
             saved.heights = [("a", 5), ("b", 5), ("c", 5)]
-                .map(|(name, height)| (name.to_owned(), height))
+                .map(|(name, height)| (name.into(), height))
                 .into();
-            saved.mark_killed(["a".to_owned()].into());
+            saved.mark_killed(["a".into()].into());
             begin(temp.path()).save(&saved).unwrap();
             let state = begin(temp.path());
             if has_checkpoint {

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use serde_json::{Value as Json, json};
 use trialnet_files::template_text;
 use trialnet_model::Step;
-use trialnet_model::definition::{Definition, FileSource};
 use trialnet_model::definition::template_text::TemplateText;
+use trialnet_model::definition::{Definition, FileSource};
 use trialnet_model::kubernetes::objects::Change;
 
 use crate::syntax::Reads;

@@ -162,13 +162,13 @@ mod tests {
         for number in 1..=12 {
             let name = format!("node-{number}");
             let link = LinkId {
-                from: name.clone(),
+                from: name.clone().into(),
                 to: "node-1".into(),
                 port: "p2p".into(),
             };
             addresses.links.insert(link, ([127, 77, 0, number], 26656).into());
             let ip = IpAddr::from([127, 99, 0, number]);
-            addresses.nodes.insert(name, node_addresses(ip, &ip.to_string()));
+            addresses.nodes.insert(name.into(), node_addresses(ip, &ip.to_string()));
         }
         addresses
     }

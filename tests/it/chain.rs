@@ -340,14 +340,14 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
         .config
         .insert("misbehave".into(), "wrong-hash@4".into());
     let mut net = Net::new(plan, 60);
-    let names: Vec<String> = net.specs.iter().map(|spec| spec.name.clone()).collect();
-    let target = |(node, address): (&String, &SocketAddr)| Target {
+    let names: Vec<NodeName> = net.specs.iter().map(|spec| spec.name.clone()).collect();
+    let target = |(node, address): (&NodeName, &SocketAddr)| Target {
         node: node.clone(),
         endpoint: (*address).into(),
         client: trialnet_model::definition::query::BuiltinClient::Cometbft.into(),
     };
     let chain = chain_by_name(&net.plan.network.chain);
-    let key = |name: &String| {
+    let key = |name: &NodeName| {
         let key = validator_key(chain, &net.plan, &trialnet_chain::ExternalKeys::new(), name);
         (key.unwrap().address, name.clone())
     };
@@ -403,7 +403,7 @@ async fn the_observer_records_devnode_headers_state_peers_and_power() {
         let differ = names
             .iter()
             .filter(|name| hashes[&((*name).clone(), height)] != hashes[&(names[0].clone(), height)]);
-        let differ: Vec<&String> = differ.collect();
+        let differ: Vec<&NodeName> = differ.collect();
         let liar = if height == 4 { vec!["validator-1"] } else { vec![] };
         assert_eq!(differ, liar, "at height {height}");
     }

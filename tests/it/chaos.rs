@@ -8,7 +8,7 @@ use std::process::{Command, Output};
 
 use rand::RngExt as _;
 use serde_json::Value;
-use trialnet_model::{BackendKind, Plan, ScheduledFault};
+use trialnet_model::{BackendKind, NodeName, Plan, ScheduledFault};
 
 use crate::support::{self, is_full_suite, repetitions, rng};
 
@@ -119,7 +119,7 @@ fn begins_with_the_pair(seed: u64) -> bool {
     let schedule = plan(seed).chaos.unwrap().schedule;
     let first = |index: usize| {
         let name = format!("validator-{index}");
-        let targets_node = |timed: &&ScheduledFault| timed.fault.targets.nodes().contains(&name);
+        let targets_node = |timed: &&ScheduledFault| timed.fault.targets.nodes().contains(&name.as_str().into());
         let timed = schedule.iter().find(targets_node)?;
         (timed.fault.keyword == "kill" && timed.at.0 <= 1_000).then_some(timed.at.0)
     };
@@ -176,7 +176,7 @@ fn a_planted_bug_is_found_and_shrunk_to_its_two_crashes() {
         smallest.chaos.is_none(),
         "the shrunk scenario must have no chaos schedule:\n{text}"
     );
-    let mut targets: Vec<String> = smallest
+    let mut targets: Vec<NodeName> = smallest
         .faults()
         .inspect(|(_, fault)| assert_eq!(fault.keyword, "kill", "{text}"))
         .flat_map(|(_, fault)| fault.targets.nodes().to_vec())

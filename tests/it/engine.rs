@@ -47,8 +47,8 @@ use trialnet_testutil::sample;
 
 fn node(index: usize, start: Start) -> Node {
     Node {
-        name: format!("validator-{index}"),
-        group: "validator".to_owned(),
+        name: format!("validator-{index}").into(),
+        group: "validator".into(),
         role: Role::Validator,
         power: 10,
         version: "0.1.0".to_owned(),
@@ -64,7 +64,7 @@ fn node(index: usize, start: Start) -> Node {
 fn plan(actions: Vec<(&str, Action)>) -> Plan {
     let step = |(index, (id, action)): (usize, (&str, Action))| Step {
         index,
-        id: (!id.is_empty()).then(|| id.to_owned()),
+        id: (!id.is_empty()).then(|| id.into()),
         name: None,
         when: None,
         during: None,
@@ -145,12 +145,12 @@ fn progress(blocks: u64) -> Action {
 }
 
 fn fault(id: &str, kind: Disruption, nodes: &[&str], duration: FaultDuration) -> Action {
-    let targets = Targets::Nodes(nodes.iter().map(|&node| node.to_owned()).collect());
+    let targets = Targets::Nodes(nodes.iter().map(|&node| node.into()).collect());
     Action::Fault(sample::fault(id, kind, targets, duration))
 }
 
 fn two_against_two(id: &str) -> Action {
-    let side = |nodes: [usize; 2]| nodes.map(|index| format!("validator-{index}")).to_vec();
+    let side = |nodes: [usize; 2]| nodes.map(|index| format!("validator-{index}").into()).to_vec();
     let kind = sample::partition(vec![side([0, 1]), side([2, 3])]);
     fault(
         id,
@@ -300,7 +300,7 @@ async fn a_node_that_starts_behind_must_catch_up_within_the_settle_timeout() {
     let late = |until| {
         let first = std::sync::Once::new();
         run_with(plan(vec![("", progress(100))]), Tamper::None, move |memory, _, _| {
-            first.call_once(|| memory.add_defect("validator-1", NodeDefect::Late(until)));
+            first.call_once(|| memory.add_defect(&"validator-1".into(), NodeDefect::Late(until)));
         })
     };
     late(90).await.assert_verdict(Verdict::Passed);
@@ -325,10 +325,7 @@ async fn an_unhealed_fault_is_reverted_after_the_last_step() {
 
 fn bandwidth(id: &str, rate: u64, links: &[(usize, usize)]) -> Action {
     let names = ["validator-0", "validator-1", "validator-2", "validator-3"];
-    let links = links
-        .iter()
-        .map(|&(a, b)| (names[a].to_owned(), names[b].to_owned()))
-        .collect();
+    let links = links.iter().map(|&(a, b)| (names[a].into(), names[b].into())).collect();
     fault(id, sample::bandwidth(links, rate), &names, FaultDuration::UntilHealed)
 }
 
@@ -342,16 +339,14 @@ async fn healing_an_expired_fault_is_a_recorded_no_op() {
         (
             "",
             expect(
-                Condition::Recovery {
-                    of: "frozen".to_owned(),
-                },
+                Condition::Recovery { of: "frozen".into() },
                 Window::Within(Ms::secs(10)),
             ),
         ),
         (
             "",
             Action::Heal {
-                faults: vec!["frozen".to_owned()],
+                faults: vec!["frozen".into()],
             },
         ),
     ];
@@ -368,7 +363,7 @@ async fn a_background_step_is_joined() {
         (
             "",
             Action::Join {
-                id: "long".to_owned(),
+                id: "long".into(),
                 within: Ms::secs(5),
             },
         ),
@@ -382,7 +377,7 @@ async fn a_background_step_is_joined() {
 #[tokio::test(start_paused = true)]
 async fn a_background_expectation_begins_before_the_next_step_heals_its_fault() {
     let heal = Action::Heal {
-        faults: vec!["down".to_owned()],
+        faults: vec!["down".into()],
     };
     let mut plan = plan(vec![
         (
@@ -403,7 +398,7 @@ async fn a_join_fails_on_timeout() {
         (
             "",
             Action::Join {
-                id: "long".to_owned(),
+                id: "long".into(),
                 within: Ms(200),
             },
         ),
@@ -417,8 +412,8 @@ async fn a_join_fails_on_timeout() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_to_a_hung_node_reports_the_hang() {
     let tx = Tx {
-        id: "tx".to_owned(),
-        node: "validator-1".to_owned(),
+        id: "tx".into(),
+        node: "validator-1".into(),
         body: TxBody::Raw("key=1".to_owned()),
         fails: None,
         from: None,
@@ -426,7 +421,7 @@ async fn a_transaction_to_a_hung_node_reports_the_hang() {
     let steps = vec![("", Action::Wait(Ms(100))), ("tx", Action::Tx(tx))];
     let ended = run_with(plan(steps), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
-            memory.add_defect("validator-1", NodeDefect::Hangs);
+            memory.add_defect(&"validator-1".into(), NodeDefect::Hangs);
         }
     })
     .await;
@@ -438,8 +433,8 @@ async fn a_transaction_to_a_hung_node_reports_the_hang() {
 async fn a_transaction_that_fails_in_its_block_is_reported_without_an_expectation() {
     for (fails, verdict) in [(false, Verdict::Passed), (true, Verdict::ExpectationFailed)] {
         let tx = Tx {
-            id: "tx".to_owned(),
-            node: "validator-1".to_owned(),
+            id: "tx".into(),
+            node: "validator-1".into(),
             body: TxBody::Raw("key=1".to_owned()),
             fails: None,
             from: None,
@@ -448,7 +443,7 @@ async fn a_transaction_that_fails_in_its_block_is_reported_without_an_expectatio
         let ended = run_with(plan(steps), Tamper::None, move |memory, _, event| {
             if fails && matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
                 for index in 0..4 {
-                    memory.add_defect(&format!("validator-{index}"), NodeDefect::FailsTxs);
+                    memory.add_defect(&format!("validator-{index}").into(), NodeDefect::FailsTxs);
                 }
             }
         })
@@ -465,7 +460,8 @@ async fn a_transaction_that_fails_in_its_block_is_reported_without_an_expectatio
 async fn the_memory_backend_refuses_to_start_a_running_node() {
     let ended = run_with(plan(vec![("", progress(2))]), Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(stamped) if stamped.record == Record::Ready) {
-            let start = futures::FutureExt::now_or_never(memory.ops().nodes.control("validator-1", ProcessOp::Start));
+            let start =
+                futures::FutureExt::now_or_never(memory.ops().nodes.control(&"validator-1".into(), ProcessOp::Start));
             assert_eq!(start.unwrap().unwrap_err().code().as_str(), "infra/node-running");
         }
     })
@@ -485,15 +481,11 @@ async fn a_fault_masked_for_its_whole_duration_is_an_infra_error() {
         (
             "",
             Action::Heal {
-                faults: vec![id.to_owned()],
+                faults: vec![id.into()],
             },
         )
     };
-    let delay = sample::delay(
-        vec![("validator-0".to_owned(), "validator-1".to_owned())],
-        Ms(50),
-        Ms(0),
-    );
+    let delay = sample::delay(vec![("validator-0".into(), "validator-1".into())], Ms(50), Ms(0));
     for (kind, targets) in [
         (sample::KILL, vec!["validator-1"]),
         (delay, vec!["validator-0", "validator-1"]),
@@ -539,13 +531,13 @@ async fn the_run_wide_load_lasts_as_long_as_the_steps() {
             checked: false,
             generation: None,
             service: None,
-            id: Load::WHOLE_RUN_ID.to_owned(),
+            id: Load::WHOLE_RUN_ID.into(),
             rate: 50.0,
             ramp: Vec::new(),
             duration: None,
             size: 16,
             call: None,
-            nodes: vec!["validator-0".to_owned(), "validator-1".to_owned()],
+            nodes: vec!["validator-0".into(), "validator-1".into()],
         });
         let mut plan = plan(vec![
             ("", first),
@@ -583,7 +575,7 @@ fn kubernetes_plan(actions: Vec<(&str, Action)>) -> Plan {
 }
 
 fn recovery(of: &str) -> Action {
-    expect(Condition::Recovery { of: of.to_owned() }, Window::Within(Ms::secs(10)))
+    expect(Condition::Recovery { of: of.into() }, Window::Within(Ms::secs(10)))
 }
 
 const DELETE_POD: Disruption = sample::remove_pod(Removal::Delete { grace: Some(Ms(1000)) });

@@ -21,7 +21,6 @@ use trialnet_host::process_table;
 use trialnet_host::registry;
 use trialnet_host::registry::RunEntry;
 use trialnet_local::{Local, LocalOptions};
-use trialnet_model::Ms;
 use trialnet_model::StopLimits;
 use trialnet_model::definition::spec::{
     Addresses, Component, File, Job, NodeRequest, NodeSpec, Port, Program, WritePolicy,
@@ -31,6 +30,7 @@ use trialnet_model::fault::link::{DATAGRAM_HEADERS, LinkId, LinkShape, PacketSha
 use trialnet_model::fault::volume::Damage;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::{NodeEvent, Record};
+use trialnet_model::{Ms, NodeName};
 
 use crate::support::{LAUNCHER, instrumented_exe};
 use crate::wait::wait_until;
@@ -65,8 +65,8 @@ struct NetConfig {
     lease: Option<Ms>,
 }
 
-fn name(index: usize) -> String {
-    format!("n-{index}")
+fn name(index: usize) -> NodeName {
+    format!("n-{index}").into()
 }
 
 fn run_id(dir: &Path) -> String {
@@ -175,11 +175,11 @@ impl Net {
     }
 
     async fn run_state(&self, index: usize) -> ExecutionState {
-        self.local.state(&name(index)).await.unwrap().components[0].run
+        self.local.state(&name(index).as_str().into()).await.unwrap().components[0].run
     }
 
     async fn generation(&self, index: usize) -> u32 {
-        self.local.state(&name(index)).await.unwrap().components[0].generation
+        self.local.state(&name(index).as_str().into()).await.unwrap().components[0].generation
     }
 
     /// Waits for the first record that the closure maps to `Some`.
@@ -247,7 +247,8 @@ impl Net {
     }
 
     fn log(&self, index: usize) -> String {
-        String::from_utf8_lossy(&std::fs::read(self.local.log(&name(index), "node")).unwrap()).into_owned()
+        String::from_utf8_lossy(&std::fs::read(self.local.log(&name(index).as_str().into(), "node")).unwrap())
+            .into_owned()
     }
 
     async fn down(self) {
@@ -322,7 +323,7 @@ async fn deploy_two_components(net: &Net) -> NodeSpec {
     let mut core = component(listen_args());
     "core".clone_into(&mut core.name);
     let spec = NodeSpec {
-        name: "two".to_owned(),
+        name: "two".into(),
         components: vec![app, core],
         volumes: vec!["data".to_owned()],
         started: true,
@@ -336,7 +337,7 @@ async fn deploy_two_components(net: &Net) -> NodeSpec {
 async fn a_node_starts_in_its_first_volume() {
     let net = Net::with_nodes(0).await;
     deploy_two_components(&net).await;
-    let pid = net.local.state("two").await.unwrap().components[0].pid.unwrap();
+    let pid = net.local.state(&"two".into()).await.unwrap().components[0].pid.unwrap();
     let directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
     assert!(directory.ends_with("homes/two/data"), "{directory:?}");
     net.down().await;
@@ -350,7 +351,7 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
     let ops = net.local.ops();
     let path = net.path("run/homes/two/data/blocks");
     std::fs::write(&path, "one two three").unwrap();
-    let digests = async || ops.volumes().unwrap().digests("two", "bl*").await.unwrap();
+    let digests = async || ops.volumes().unwrap().digests(&"two".into(), "bl*").await.unwrap();
     let before = digests().await;
     assert_eq!(
         (before.len(), before[0].file.as_str(), before[0].size),
@@ -362,12 +363,12 @@ async fn corrupting_files_of_a_stopped_node_changes_their_digests() {
         offsets: vec![4],
     }];
     assert_eq!(
-        code_of(ops.volumes().unwrap().corrupt("two", &damages).await),
+        code_of(ops.volumes().unwrap().corrupt(&"two".into(), &damages).await),
         "infra/node-running"
     );
-    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
-    ops.volumes().unwrap().corrupt("two", &damages).await.unwrap();
-    ops.volumes().unwrap().corrupt("two", &damages).await.unwrap();
+    ops.nodes.control(&"two".into(), ProcessOp::Kill(None)).await.unwrap();
+    ops.volumes().unwrap().corrupt(&"two".into(), &damages).await.unwrap();
+    ops.volumes().unwrap().corrupt(&"two".into(), &damages).await.unwrap();
     let mut damaged = b"one two three".to_vec();
     damaged[4] = !damaged[4];
     assert_eq!(std::fs::read(&path).unwrap(), damaged, "corruption must be idempotent");
@@ -388,7 +389,7 @@ async fn a_launcher_does_not_hide_the_exit_code_after_sigterm() {
         .unwrap();
     wait_until("the children", async || net.log(0).matches("listening").count() == 2).await;
     net.local
-        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
+        .control(&"n-0".into(), ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
         .await
         .unwrap();
     let exited = net.wait_for_record("the exit", |record| match record {
@@ -427,7 +428,7 @@ async fn only_a_node_that_writes_or_computes_outlasts_the_idle_limit() {
         };
         net.local.apply(&[node]).await.unwrap();
         wait_until("the trap", async || net.log(0).contains("listening")).await;
-        let stopped = net.local.control("n-0", ProcessOp::Stop(limits, None)).await;
+        let stopped = net.local.control(&"n-0".into(), ProcessOp::Stop(limits, None)).await;
         let expected = if is_progress { Ok(()) } else { Err("infra/stop-timeout") };
         assert_eq!(stopped.map_err(|error| error.code().as_str()), expected, "{work}");
         net.down().await;
@@ -461,8 +462,9 @@ async fn teardown_shortens_the_grace_period_of_a_child_whose_launcher_has_exited
     let launcher = process_table::group_of(child).unwrap();
     let is_alive = |pid| process_table::process_status(pid).is_some_and(|status| status.run != ExecutionState::Gone);
     let stop = ProcessOp::Stop(StopLimits::fixed(Ms::secs(300)), None);
+    let node = name(0);
     tokio::select! {
-        stopped = net.local.control("n-0", stop) => panic!("{stopped:?}"),
+        stopped = net.local.control(&node, stop) => panic!("{stopped:?}"),
         () = wait_until("the launcher exits", async || !is_alive(launcher)) => {}
     }
     let brief = Teardown {
@@ -511,12 +513,12 @@ async fn faults_revert_when_the_lease_expires() {
     };
     let mut net = Net::up(config).await;
     net.wait_for_link(0).await;
-    net.local.control("n-1", ProcessOp::Kill(None)).await.unwrap();
-    net.local.control("n-1", ProcessOp::Start).await.unwrap();
-    net.local.control("n-2", ProcessOp::Kill(None)).await.unwrap();
+    net.local.control(&"n-1".into(), ProcessOp::Kill(None)).await.unwrap();
+    net.local.control(&"n-1".into(), ProcessOp::Start).await.unwrap();
+    net.local.control(&"n-2".into(), ProcessOp::Kill(None)).await.unwrap();
     net.cut(&[0]).await;
     let mut renewed = Instant::now();
-    net.local.control("n-0", ProcessOp::Pause).await.unwrap();
+    net.local.control(&"n-0".into(), ProcessOp::Pause).await.unwrap();
     wait_until("the node is paused", async || {
         net.run_state(0).await == ExecutionState::Paused
     })
@@ -562,11 +564,11 @@ mod gate {
         let ops = net.local.ops();
         assert_eq!(net.run_state(0).await, ExecutionState::Running);
         assert_eq!(
-            code_of(ops.nodes.control("n-0", ProcessOp::Start).await),
+            code_of(ops.nodes.control(&"n-0".into(), ProcessOp::Start).await),
             "infra/node-running"
         );
 
-        ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
+        ops.nodes.control(&"n-0".into(), ProcessOp::Kill(None)).await.unwrap();
         assert_eq!(net.run_state(0).await, ExecutionState::Gone);
         assert_eq!(net.run_state(1).await, ExecutionState::Running);
         let exited = net.wait_for_record("the exit", |record| match record {
@@ -582,41 +584,41 @@ mod gate {
             } => Some((node, signal, requested, generation)),
             _ => None,
         });
-        assert_eq!(exited.await, ("n-0".to_owned(), Some(9), true, 1));
-        ops.nodes.control("n-0", ProcessOp::Kill(None)).await.unwrap();
+        assert_eq!(exited.await, ("n-0".into(), Some(9), true, 1));
+        ops.nodes.control(&"n-0".into(), ProcessOp::Kill(None)).await.unwrap();
         assert_eq!(
-            code_of(ops.nodes.control("n-0", ProcessOp::Pause).await),
+            code_of(ops.nodes.control(&"n-0".into(), ProcessOp::Pause).await),
             "infra/node-down"
         );
 
         // A restart reuses the address immediately and increments the generation.
-        ops.nodes.control("n-0", ProcessOp::Start).await.unwrap();
+        ops.nodes.control(&"n-0".into(), ProcessOp::Start).await.unwrap();
         assert_eq!(
             (net.run_state(0).await, net.generation(0).await),
             (ExecutionState::Running, 2)
         );
-        let address = ops.nodes.endpoint("n-0", "p2p").unwrap().address;
+        let address = ops.nodes.endpoint(&"n-0".into(), "p2p").unwrap().address;
         wait_until("the node accepts connections again", async || {
             tokio::net::TcpStream::connect(address).await.is_ok()
         })
         .await;
 
-        ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
+        ops.nodes.control(&"n-0".into(), ProcessOp::Pause).await.unwrap();
         wait_until("the node is paused", async || {
             net.run_state(0).await == ExecutionState::Paused
         })
         .await;
-        ops.nodes.control("n-0", ProcessOp::Resume).await.unwrap();
+        ops.nodes.control(&"n-0".into(), ProcessOp::Resume).await.unwrap();
         wait_until("the node is running", async || {
             net.run_state(0).await == ExecutionState::Running
         })
         .await;
 
         // `stop` resumes a paused node, so that it can exit gracefully.
-        ops.nodes.control("n-0", ProcessOp::Pause).await.unwrap();
+        ops.nodes.control(&"n-0".into(), ProcessOp::Pause).await.unwrap();
         ops.nodes
             .control(
-                "n-0",
+                &"n-0".into(),
                 ProcessOp::Stop(StopLimits::fixed(Ms(TIMEOUT.as_millis().try_into().unwrap())), None),
             )
             .await
@@ -628,7 +630,7 @@ mod gate {
             "{log}"
         );
         assert_eq!(
-            code_of(ops.nodes.control("unknown", ProcessOp::Kill(None)).await),
+            code_of(ops.nodes.control(&"unknown".into(), ProcessOp::Kill(None)).await),
             "infra/io"
         );
         net.down().await;
@@ -648,7 +650,7 @@ mod gate {
             process_table::pids_of_run(&net.run).len() == 2
         })
         .await;
-        let address = net.local.endpoint("n-0", "p2p").unwrap().address;
+        let address = net.local.endpoint(&"n-0".into(), "p2p").unwrap().address;
         wait_until("the node accepts connections", async || {
             tokio::net::TcpStream::connect(address).await.is_ok()
         })
@@ -656,7 +658,7 @@ mod gate {
         let start = Instant::now();
         let stopped = net
             .local
-            .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms(150)), None))
+            .control(&"n-0".into(), ProcessOp::Stop(StopLimits::fixed(Ms(150)), None))
             .await;
         assert_eq!(stopped.unwrap_err().code().as_str(), "infra/stop-timeout");
         assert!(start.elapsed() >= Duration::from_millis(150));
@@ -674,12 +676,12 @@ mod gate {
         let count = |text: &str| net.log(0).matches(text).count();
         wait_until("the children", async || count("listening") == 2).await;
         net.local
-            .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
+            .control(&"n-0".into(), ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), None))
             .await
             .unwrap();
         assert_eq!(count("closed"), 2, "stop");
 
-        net.local.control("n-0", ProcessOp::Start).await.unwrap();
+        net.local.control(&"n-0".into(), ProcessOp::Start).await.unwrap();
         wait_until("the children", async || count("listening") == 4).await;
         let graceful = Teardown {
             grace: Ms::secs(30),
@@ -763,16 +765,16 @@ mod gate {
         std::fs::write(data.join("once"), "changed").unwrap();
         std::fs::write(data.join("blocks"), "many").unwrap();
         assert_eq!(
-            code_of(ops.volumes().unwrap().wipe("two", &[]).await),
+            code_of(ops.volumes().unwrap().wipe(&"two".into(), &[]).await),
             "infra/node-running"
         );
-        ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
-        ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+        ops.nodes.control(&"two".into(), ProcessOp::Kill(None)).await.unwrap();
+        ops.nodes.control(&"two".into(), ProcessOp::Start).await.unwrap();
         assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "changed");
-        ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
-        ops.volumes().unwrap().wipe("two", &[]).await.unwrap();
+        ops.nodes.control(&"two".into(), ProcessOp::Kill(None)).await.unwrap();
+        ops.volumes().unwrap().wipe(&"two".into(), &[]).await.unwrap();
         assert_eq!(std::fs::read_dir(&data).unwrap().count(), 0);
-        ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+        ops.nodes.control(&"two".into(), ProcessOp::Start).await.unwrap();
         assert_eq!(std::fs::read_to_string(data.join("once")).unwrap(), "fresh");
         assert!(!data.join("blocks").exists());
         net.down().await;
@@ -792,13 +794,13 @@ mod gate {
             process_table::pids_of_run(&net.run).len() == 4
         })
         .await;
-        net.local.control("n-2", ProcessOp::Pause).await.unwrap();
+        net.local.control(&"n-2".into(), ProcessOp::Pause).await.unwrap();
         send_signal(net.entry().supervisor.pid, Signal::SIGKILL);
         let observed = net.wait_for_error("infra/supervisor-exited").await;
         assert!(observed.contains("SIGKILL"), "{observed}");
         assert_gone(&net.run, net.dir.path()).await;
         assert_eq!(
-            code_of(net.local.control("n-0", ProcessOp::Kill(None)).await),
+            code_of(net.local.control(&"n-0".into(), ProcessOp::Kill(None)).await),
             "infra/supervisor-exited"
         );
         assert_eq!(code_of(net.local.renew_leases().await), "infra/supervisor-exited");

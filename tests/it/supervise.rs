@@ -57,7 +57,7 @@ fn spec(dir: &Path, args: &[&str]) -> Spec {
         memory_limit: None,
         protocol: VERSION,
         run,
-        node: "n-0".to_owned(),
+        node: "n-0".into(),
         component: "node".to_owned(),
         version: "test".to_owned(),
         agent_command: vec![support::instrumented_exe().display().to_string()],
@@ -481,8 +481,8 @@ fn shape(link: &LinkId, cut: bool, latency: Ms) -> LinkShape {
 fn linked_spec(dir: &Path, port: u16) -> (LinkId, Spec) {
     let listen = SocketAddr::from(([127, 77, 0, 1], free_port()));
     let link = LinkId {
-        from: "n-0".to_owned(),
-        to: "n-1".to_owned(),
+        from: "n-0".into(),
+        to: "n-1".into(),
         port: "p2p".to_owned(),
     };
     let mut spec = spec(dir, &["--dial", &listen.to_string()]);
@@ -506,7 +506,7 @@ async fn the_prober_observes_cuts_and_delays() {
     // The target node has not started, so the link carries no bytes and the dialer waits.
     assert_eq!(client.probe_link(&link, Ms(200)).await.first_byte, None);
     let mut target = self::spec(target_dir.path(), &["--listen", &format!("127.0.0.1:{port}")]);
-    target.node = "n-1".to_owned();
+    target.node = "n-1".into();
     let _target = Supervisor::start(target_dir.path(), target);
     wait_until("bytes over a new connection", async || {
         client.probe_link(&link, Ms(200)).await.first_byte.is_some()
@@ -551,7 +551,7 @@ async fn the_prober_observes_cuts_and_delays() {
     })
     .await;
     let other = LinkId {
-        to: "n-7".to_owned(),
+        to: "n-7".into(),
         ..link.clone()
     };
     assert_eq!(
@@ -751,7 +751,7 @@ mod gate {
         let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let port = free_port();
         let mut target = self::spec(target_dir.path(), &["--listen", &format!("127.0.0.1:{port}")]);
-        target.node = "n-1".to_owned();
+        target.node = "n-1".into();
         let _target = Supervisor::start(target_dir.path(), target);
         let (link, spec) = linked_spec(source_dir.path(), port);
         let mut supervisor = Supervisor::start(source_dir.path(), spec.clone());

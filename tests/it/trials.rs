@@ -23,7 +23,7 @@ use trialnet_model::record::exhaustion::Resource;
 use trialnet_model::record::{Event, Phase, Record, TimedRecord};
 use trialnet_model::verdict::{Class, Finding, Report, StepEnd, Verdict};
 use trialnet_model::{
-    Action, BackendKind, Condition, Disruption, Fault, FaultDuration, Ms, Plan, Start, Step, Targets,
+    Action, BackendKind, Condition, Disruption, Fault, FaultDuration, Ms, NodeName, Plan, Start, Step, Targets,
 };
 use trialnet_testkit::{Flaw, Memory, NodeDefect, Tamper};
 use trialnet_testutil::sample;
@@ -289,7 +289,7 @@ fn error_line(node: &str, resource: Resource) -> Record {
         Resource::Memory => "fatal error: runtime: out of memory",
     };
     Record::Log {
-        node: node.to_owned(),
+        node: node.into(),
         component: "node".to_owned(),
         pattern: line.to_owned(),
         line: line.to_owned(),
@@ -342,7 +342,7 @@ async fn run_disturbed(
     let log = records.clone();
     let mut running = None;
     let mut done = false;
-    let names: Vec<String> = plan.network.nodes.iter().map(|node| node.name.clone()).collect();
+    let names: Vec<NodeName> = plan.network.nodes.iter().map(|node| node.name.clone()).collect();
     let mut sink = |event: Event| {
         let Event::Record(stamped) = event else { return };
         if stamped.record == Record::Phase(Phase::Running) {
@@ -351,16 +351,18 @@ async fn run_disturbed(
         if !done && running.is_some_and(|at| stamped.at >= at + after) {
             done = true;
             match defect {
-                Defect::Node(node, wrong) => memory.add_defect(&names[node], wrong),
-                Defect::Dies(node) => memory.die(&names[node], 1),
+                Defect::Node(node, wrong) => memory.add_defect(&names[node].as_str().into(), wrong),
+                Defect::Dies(node) => memory.die(&names[node].as_str().into(), 1),
                 Defect::Stall => memory.force_progress(false),
                 Defect::Exhausted(resource, victim) => {
                     memory.exhaust(resource);
                     memory.force_progress(false);
-                    victim.into_iter().for_each(|node| memory.die(&names[node], 1));
+                    victim
+                        .into_iter()
+                        .for_each(|node| memory.die(&names[node].as_str().into(), 1));
                 }
                 Defect::NodeExhausted(resource, node) => {
-                    memory.die(&names[node], 1);
+                    memory.die(&names[node].as_str().into(), 1);
                     log.send(error_line(&names[node], resource)).unwrap();
                 }
                 Defect::Fragile => memory.make_fragile(),

@@ -84,7 +84,7 @@ pub fn plan(chain: &str, validators: usize, full: usize) -> Plan {
         ("full", Role::Full, full, 0),
     ];
     let node = |group: &str, role, index: usize, power| Node {
-        name: format!("{group}-{index}"),
+        name: format!("{group}-{index}").into(),
         group: group.into(),
         role,
         power,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::NodeName;
 use trialnet_model::quorum::{ConsensusModel, ExpectedLiveness};
 use trialnet_model::record::{Event, FaultState, NodeEvent, Phase, Record, Sample, StepState, TimedRecord};
 use trialnet_model::verdict::{Coverage, FaultReport, Finding, Report, StepEnd, StepReport, Verdict};
@@ -149,7 +150,7 @@ fn steps(validators: &[NodeName]) -> Vec<Step> {
         .enumerate()
         .map(|(index, (id, name, action))| Step {
             index,
-            id: id.map(str::to_owned),
+            id: id.map(Into::into),
             name: name.map(str::to_owned),
             when: (index == 5).then_some(StartCondition::After(Ms::secs(2))),
             during: None,
@@ -180,7 +181,7 @@ pub fn wide_plan() -> Plan {
 
 /// Returns the names of the first `number` nodes of the group `prefix`.
 pub fn names(prefix: &str, number: usize) -> Vec<NodeName> {
-    (0..number).map(|index| format!("{prefix}-{index}")).collect()
+    (0..number).map(|index| format!("{prefix}-{index}").into()).collect()
 }
 
 fn node(name: &str, group: &str, role: Role) -> Node {
@@ -277,7 +278,7 @@ pub fn fault(id: &str, state: FaultState, targets: &[&str]) -> Record {
     Record::Fault {
         id: id.into(),
         state,
-        targets: targets.iter().map(|&target| target.to_owned()).collect(),
+        targets: targets.iter().map(|&target| target.into()).collect(),
         detail: detail.into(),
         evidence: Vec::new(),
     }
@@ -382,7 +383,7 @@ fn finding(
         code: serde_json::from_value(code.into()).expect("the sample uses known codes"),
         class,
         network: None,
-        node: node.map(str::to_owned),
+        node: node.map(Into::into),
         height: None,
         expected: expected.into(),
         observed: observed.into(),
@@ -588,7 +589,7 @@ pub fn oversized() -> Report {
     for finding in &mut report.findings {
         finding.expected = long.clone();
         finding.observed = format!("\u{1b}[31m{long}\u{1b}[0m\nsecond line");
-        finding.faults = (0..30).map(|index| format!("fault-{index}")).collect();
+        finding.faults = (0..30).map(|index| format!("fault-{index}").into()).collect();
         finding.step = Some(60);
     }
     for index in 0..200 {
@@ -617,7 +618,7 @@ pub fn oversized() -> Report {
     report.scenario = "a-name-of-forty-characters-which-is-most".into();
     report.faults = (0..30)
         .map(|index| FaultReport {
-            id: format!("fault-{index}"),
+            id: format!("fault-{index}").into(),
             targets: names("full", 90).into_iter().step_by(2).collect(),
             ..report.faults[0].clone()
         })

@@ -22,7 +22,7 @@ use trialnet_model::record::process::{
     StressEvidence, StressUsage,
 };
 use trialnet_model::record::traffic::Traffic;
-use trialnet_model::{Ms, NodeName, Removal, Stress};
+use trialnet_model::{Ms, NodeName, Removal, StepId, Stress};
 use trialnet_rpc::ClientFactory;
 use trialnet_rpc::endpoint::Endpoint;
 
@@ -112,7 +112,7 @@ impl Deployer for Memory {
                     pods: 1,
                     restarts: 0,
                     file: vec![0; 64],
-                    signed: spec.name.clone(),
+                    signed: spec.name.to_string(),
                     stress: BTreeMap::new(),
                     stress_probes: 0,
                     locked: false,
@@ -178,7 +178,7 @@ impl Memory {
         }
     }
 
-    fn kill(&self, node: &str) -> Result<(), InfraError> {
+    fn kill(&self, node: &NodeName) -> Result<(), InfraError> {
         let tamper = self.lock().tamper;
         match tamper {
             Tamper::KillNothing => Ok(()),
@@ -187,7 +187,7 @@ impl Memory {
                 let next = world
                     .nodes
                     .iter()
-                    .position(|known| known.name == node)
+                    .position(|known| known.name == *node)
                     .map(|index| index + 1);
                 let (next, count) = (next.unwrap_or(0), world.nodes.len());
                 world.nodes[next % count].exit(&self.events, None, false);
@@ -198,14 +198,14 @@ impl Memory {
         }
     }
 
-    async fn start(&self, node: &str) -> Result<(), InfraError> {
+    async fn start(&self, node: &NodeName) -> Result<(), InfraError> {
         self.delay_revert().await;
         let index = {
             let world = self.lock();
             if world.tamper == Tamper::StartNothing {
-                return Err(unknown("the binary"));
+                return Err(unknown(&"the binary".into()));
             }
-            let index = world.nodes.iter().position(|known| known.name == node);
+            let index = world.nodes.iter().position(|known| known.name == *node);
             let index = index.ok_or_else(|| unknown(node))?;
             if *world.nodes[index].run.borrow() != ExecutionState::Gone {
                 return Err(InfraError::new(InfraCode::NodeRunning, "the node is already running").on_node(node));
@@ -227,16 +227,16 @@ impl Memory {
         self.start(&spec.name).await
     }
 
-    async fn resume(&self, node: &str) -> Result<(), InfraError> {
+    async fn resume(&self, node: &NodeName) -> Result<(), InfraError> {
         if let Tamper::ResumeFails(times @ 1..) = &mut self.lock().tamper {
             *times -= 1;
-            return Err(unknown("the process"));
+            return Err(unknown(&"the process".into()));
         }
         self.delay_revert().await;
         self.with(node, |node| node.set_paused(false))?
     }
 
-    async fn stop(&self, node: &str) -> Result<(), InfraError> {
+    async fn stop(&self, node: &NodeName) -> Result<(), InfraError> {
         let tamper = self.lock().tamper;
         if let Tamper::StopLate(delay) = tamper {
             tokio::time::sleep(delay.duration()).await;
@@ -249,7 +249,7 @@ impl Memory {
 }
 
 impl Nodes for Memory {
-    fn control<'a>(&'a self, node: &'a str, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control<'a>(&'a self, node: &'a NodeName, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             match op {
                 ProcessOp::Start | ProcessOp::StartLeased => self.start(node).await,
@@ -268,7 +268,7 @@ impl Nodes for Memory {
         })
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+    fn state<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move {
             if self.lock().tamper == Tamper::StateFails {
                 return Err(InfraError::new(InfraCode::Io, "the state is unavailable").on_node(node));
@@ -290,9 +290,9 @@ impl Nodes for Memory {
         })
     }
 
-    fn endpoint(&self, node: &str, _port: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &NodeName, _port: &str) -> Result<Endpoint, InfraError> {
         let world = self.lock();
-        let index = (world.nodes.iter()).position(|known| known.name == node);
+        let index = (world.nodes.iter()).position(|known| known.name == *node);
         let index = index.ok_or_else(|| unknown(node))?;
         let memory = self.clone();
         let has_replicas = world.replicas.is_some();
@@ -313,7 +313,7 @@ impl Nodes for Memory {
         })
     }
 
-    fn log(&self, node: &str, component: &str) -> PathBuf {
+    fn log(&self, node: &NodeName, component: &str) -> PathBuf {
         PathBuf::from(format!("/nonexistent/{node}.{component}.log"))
     }
 
@@ -476,7 +476,7 @@ impl Links for Memory {
 }
 
 impl Volumes for Memory {
-    fn wipe<'a>(&'a self, node: &'a str, _keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn wipe<'a>(&'a self, node: &'a NodeName, _keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             if self.lock().tamper == Tamper::WipeNothing {
                 return after_data_change(Ok(())).await;
@@ -486,7 +486,7 @@ impl Volumes for Memory {
         })
     }
 
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn corrupt<'a>(&'a self, node: &'a NodeName, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let nothing = self.lock().tamper == Tamper::CorruptNothing;
             let offsets = damages.iter().flat_map(|damage| &damage.offsets);
@@ -500,7 +500,7 @@ impl Volumes for Memory {
         })
     }
 
-    fn copy<'a>(&'a self, node: &'a str, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn copy<'a>(&'a self, node: &'a NodeName, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let done = self.with(node, |node| match op {
                 SnapshotOp::Save { name } => {
@@ -514,11 +514,11 @@ impl Volumes for Memory {
         })
     }
 
-    fn read<'a>(&'a self, node: &'a str, _file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+    fn read<'a>(&'a self, node: &'a NodeName, _file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         Box::pin(async move { self.with(node, |node| node.signed.clone()) })
     }
 
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
+    fn digests<'a>(&'a self, node: &'a NodeName, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
         Box::pin(async move {
             let digest = self.with(node, |node| Digest {
                 file: "blocks".to_owned(),
@@ -536,7 +536,7 @@ impl Volumes for Memory {
 }
 
 impl Mounts for Memory {
-    fn set_read_only<'a>(&'a self, node: &'a str, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_read_only<'a>(&'a self, node: &'a NodeName, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let nothing = self.lock().tamper == Tamper::StressNothing;
             self.with(node, |node| {
@@ -549,7 +549,7 @@ impl Mounts for Memory {
         })
     }
 
-    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
+    fn probe_volume<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
         Box::pin(async move {
             let locked = self.with(node, |node| node.locked);
 
@@ -570,8 +570,8 @@ impl Mounts for Memory {
 impl Stressors for Memory {
     fn set_stressors<'a>(
         &'a self,
-        node: &'a str,
-        stressors: &'a BTreeMap<String, Stress>,
+        node: &'a NodeName,
+        stressors: &'a BTreeMap<StepId, Stress>,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let tamper = self.lock().tamper;
@@ -592,8 +592,8 @@ impl Stressors for Memory {
 
     fn probe_stress<'a>(
         &'a self,
-        node: &'a str,
-        fault: &'a str,
+        node: &'a NodeName,
+        fault: &'a StepId,
     ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
         Box::pin(async move {
             let (stress, probes) = self.with(node, |node| {
@@ -622,7 +622,7 @@ impl Stressors for Memory {
 }
 
 impl Pods for Memory {
-    fn remove_pod<'a>(&'a self, node: &'a str, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn remove_pod<'a>(&'a self, node: &'a NodeName, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let (tamper, persistence) = {
                 let world = self.lock();
@@ -653,7 +653,7 @@ impl Pods for Memory {
         })
     }
 
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Replacement, InfraError>> {
+    fn wait_for_replacement<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Replacement, InfraError>> {
         Box::pin(async move {
             let read_counts = || self.with(node, |node| (node.pods, node.restarts));
             let (before, mut run) = (read_counts()?, self.with(node, |node| node.run.subscribe())?);

@@ -25,7 +25,7 @@ use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::Transport;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
-use trialnet_model::{BackendKind, Ms, Plan};
+use trialnet_model::{BackendKind, Ms, NodeName, Plan};
 
 pub use crate::replicas::FINALITY_LAG;
 use crate::replicas::Replicas;
@@ -309,9 +309,9 @@ impl Memory {
     }
 
     /// Makes a node exit with this code.
-    pub fn die(&self, node: &str, code: i32) {
+    pub fn die(&self, node: &NodeName, code: i32) {
         let mut world = self.lock();
-        if let Some(node) = world.nodes.iter_mut().find(|known| known.name == node) {
+        if let Some(node) = world.nodes.iter_mut().find(|known| known.name == *node) {
             node.exit(&self.events, Some(code), false);
         }
     }
@@ -356,12 +356,12 @@ impl Memory {
     /// Gives a version a defect, on one node or on all. It affects later starts, and a stall also affects running
     /// nodes.
     pub fn add_flaw(&self, node: Option<&str>, version: &str, flaw: Flaw) {
-        let node = node.map(str::to_owned);
+        let node = node.map(NodeName::from);
         self.lock().flaws.push((node, version.to_owned(), flaw));
     }
 
     /// Gives a node a defect.
-    pub fn add_defect(&self, node: &str, defect: NodeDefect) {
+    pub fn add_defect(&self, node: &NodeName, defect: NodeDefect) {
         self.lock().defects.push((node.to_owned(), defect));
     }
 
@@ -378,7 +378,7 @@ impl Memory {
 
     /// Returns the version that a node runs.
     #[must_use]
-    pub fn version(&self, node: &str) -> Option<String> {
+    pub fn version(&self, node: &NodeName) -> Option<String> {
         self.with(node, |node| node.version.clone()).ok()
     }
 
@@ -389,7 +389,7 @@ impl Memory {
 
     /// Returns the content of a node's signing state file; initially the node's name.
     #[must_use]
-    pub fn signed(&self, node: &str) -> Option<String> {
+    pub fn signed(&self, node: &NodeName) -> Option<String> {
         self.with(node, |node| node.signed.clone()).ok()
     }
 
@@ -414,12 +414,12 @@ impl Memory {
         lock(&self.world)
     }
 
-    fn with<T>(&self, node: &str, act: impl FnOnce(&mut MemoryNode) -> T) -> Result<T, InfraError> {
+    fn with<T>(&self, node: &NodeName, act: impl FnOnce(&mut MemoryNode) -> T) -> Result<T, InfraError> {
         let mut world = self.lock();
         let known = world
             .nodes
             .iter_mut()
-            .find(|known| known.name == node)
+            .find(|known| known.name == *node)
             .ok_or_else(|| unknown(node))?;
         Ok(act(known))
     }
@@ -464,7 +464,7 @@ impl Memory {
     }
 
     /// Terminates a node, and has the simulated kubelet restart it.
-    fn exit_and_restart(&self, node: &str, mut method: impl FnMut(&mut MemoryNode)) -> Result<(), InfraError> {
+    fn exit_and_restart(&self, node: &NodeName, mut method: impl FnMut(&mut MemoryNode)) -> Result<(), InfraError> {
         let tamper = self.lock().tamper;
         if tamper == Tamper::RemoveNothing {
             return Ok(());
@@ -473,7 +473,7 @@ impl Memory {
             node.exit(&self.events, None, false);
             method(node);
         })?;
-        let index = self.lock().nodes.iter().position(|known| known.name == node);
+        let index = self.lock().nodes.iter().position(|known| known.name == *node);
         if let (Some(index), true) = (index, tamper != Tamper::StartNothing) {
             let memory = self.clone();
             tokio::spawn(async move {
@@ -507,6 +507,6 @@ impl Memory {
     }
 }
 
-fn unknown(node: &str) -> InfraError {
+fn unknown(node: &NodeName) -> InfraError {
     InfraError::new(InfraCode::Io, format!("there is no such node: {node}")).on_node(node)
 }

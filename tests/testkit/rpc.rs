@@ -185,7 +185,7 @@ impl NodeClient for Rpc {
                 catching_up: self.is_syncing(height),
                 version,
                 chain,
-                moniker,
+                moniker: moniker.to_string(),
             })
         }
         .boxed()
@@ -261,6 +261,7 @@ impl NodeClient for Rpc {
         async {
             self.served(Request::Peers).await?;
             let names = self.memory.lock().peers(self.index);
+            let names: Vec<String> = names.into_iter().map(String::from).collect();
             let count = names.len() as u64;
             Ok(Peers { count, names })
         }

@@ -14,7 +14,7 @@ use trialnet_model::record::exhaustion::Resource;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::{Bypass, Traffic};
 use trialnet_model::record::{NodeEvent, Record};
-use trialnet_model::{NodeName, Plan, Stress, quorum};
+use trialnet_model::{NodeName, Plan, StepId, Stress, quorum};
 
 use crate::gasper::Branch;
 use crate::replicas::Replicas;
@@ -91,7 +91,7 @@ pub(crate) struct MemoryNode {
     /// The content of its signing state file.
     pub(crate) signed: String,
     /// Its stressors, by fault.
-    pub(crate) stress: BTreeMap<String, Stress>,
+    pub(crate) stress: BTreeMap<StepId, Stress>,
     /// The number of stress probes so far.
     pub(crate) stress_probes: u64,
     /// Whether its volume is read-only.

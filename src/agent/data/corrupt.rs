@@ -5,9 +5,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
+use trialnet_files::confined::ConfinedDir;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::volume::{Damage, Digest};
-use trialnet_files::confined::ConfinedDir;
 
 use super::snapshots::NOT_DATA;
 

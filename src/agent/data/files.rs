@@ -5,9 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
-use trialnet_host::files::write_atomically;
-use trialnet_model::definition::spec::WritePolicy;
 use trialnet_files::confined::{ConfinedDir, ESCAPE};
+use trialnet_host::files::write_atomically;
+use trialnet_model::NodeName;
+use trialnet_model::definition::spec::WritePolicy;
 
 /// The directory in a volume that has the checksum of each file of [`WritePolicy::IfChanged`], as it was written. It is
 /// saved and wiped with those files.
@@ -66,7 +67,7 @@ fn write_if_changed(volume: &ConfinedDir, to: &Path, secret: bool, content: &[u8
 
 /// Returns the file in the run directory that receives a component's standard output and standard error.
 #[must_use]
-pub fn log_path(run_dir: &Path, node: &str, component: &str) -> PathBuf {
+pub fn log_path(run_dir: &Path, node: &NodeName, component: &str) -> PathBuf {
     run_dir.join(format!("logs/{node}.{component}.log"))
 }
 

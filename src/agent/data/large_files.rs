@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
-use trialnet_model::definition::spec::{Content, WritePolicy};
 use trialnet_files::archive;
 use trialnet_files::confined::ConfinedDir;
 use trialnet_files::progress::Progress;
+use trialnet_model::definition::spec::{Content, WritePolicy};
 use trialnet_model::format_size;
 
 /// The directory for large files in a pod's first volume. Wipes and snapshots skip it.

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use cap_std::fs::MetadataExt as _;
 use sha2::{Digest as _, Sha256};
+use trialnet_files::confined::ConfinedDir;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
-use trialnet_files::confined::ConfinedDir;
 
 /// Top-level entries of a volume that are not node data: the snapshots, the large files and file system metadata.
 pub(super) const NOT_DATA: [&str; 3] = [SNAPSHOTS, crate::data::large_files::DIRECTORY, "lost+found"];

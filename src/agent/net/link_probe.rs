@@ -143,8 +143,8 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let link = LinkId {
-            from: "a".to_owned(),
-            to: "b".to_owned(),
+            from: "a".into(),
+            to: "b".into(),
             port: "p2p".to_owned(),
         };
         let probe = LinkProbe {

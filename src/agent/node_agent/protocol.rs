@@ -9,7 +9,7 @@ use trialnet_model::fault::disk::DiskCommand;
 use trialnet_model::fault::disk::DiskFault;
 use trialnet_model::fault::dns::DnsFault;
 use trialnet_model::fault::port::PortShape;
-use trialnet_model::{Ms, PacketAnomaly};
+use trialnet_model::{Ms, PacketAnomaly, StepId};
 
 use super::token::Token;
 use crate::net::udp_probe::UdpProbe;
@@ -60,7 +60,7 @@ pub enum AgentRequest {
         /// The IDs of the containers whose CPU stressors are measured.
         containers: Vec<String>,
         /// The ID of the fault that started the stressors.
-        fault: String,
+        fault: StepId,
     },
     /// Listens for, sends or counts the UDP datagrams that measure packet loss to or from a pod.
     Udp {
@@ -264,7 +264,7 @@ pub struct CpuStressor {
     /// The ID of the container to run the threads in.
     pub container: String,
     /// The ID of the fault that the stressor belongs to.
-    pub fault: String,
+    pub fault: StepId,
     /// The number of busy-looping threads.
     pub cpu: u32,
 }

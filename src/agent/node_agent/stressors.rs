@@ -15,6 +15,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use trialnet_host::process_table;
 use trialnet_host::process_table::ProcessId;
+use trialnet_model::StepId;
 use trialnet_model::record::process::StressUsage;
 use trialnet_model::sync::lock;
 
@@ -26,7 +27,7 @@ const CGROUP_ROOT: &str = "/proc/1/root/sys/fs/cgroup";
 
 /// The running stressors, by container ID and fault ID.
 #[derive(Default)]
-pub(super) struct Stressors(Mutex<BTreeMap<(String, String), Stressor>>);
+pub(super) struct Stressors(Mutex<BTreeMap<(String, StepId), Stressor>>);
 
 struct Stressor {
     pod: String,
@@ -92,7 +93,7 @@ impl Stressors {
     ///
     /// # Errors
     /// If a stressor process has not yet started its child process inside the container.
-    pub(super) async fn measure(&self, containers: &[String], fault: &str) -> io::Result<Vec<Option<StressUsage>>> {
+    pub(super) async fn measure(&self, containers: &[String], fault: &StepId) -> io::Result<Vec<Option<StressUsage>>> {
         let mut usages = Vec::new();
         for container in containers {
             let key = (container.clone(), fault.to_owned());

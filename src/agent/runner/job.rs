@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use trialnet_files::confined::ConfinedDir;
 use trialnet_logs::crash::explain_output;
 use trialnet_model::definition::spec::{File, Job, JobOutput, WritePolicy};
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
-use trialnet_files::confined::ConfinedDir;
 use trialnet_model::plan::command::Exit;
 use trialnet_secrets::write_masked;
 

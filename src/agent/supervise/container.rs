@@ -22,9 +22,9 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use trialnet_host::{NODE_VARIABLE, RUN_VARIABLE};
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkProbeOptions};
-use trialnet_logs::crash::ExitLog;
 use trialnet_model::{Ms, StopLimits};
 use trialnet_tasks as tasks;
 
@@ -399,11 +399,11 @@ fn define_node(spec: &Spec) -> io::Result<NodeDef> {
     let mut env = spec.env.clone();
     env.entry("HOME".to_owned()).or_insert(spec.home.display().to_string());
     let markers = [
-        (RUN_VARIABLE, &spec.run),
-        (NODE_VARIABLE, &spec.node),
-        (COMPONENT_VARIABLE, &spec.component),
+        (RUN_VARIABLE, spec.run.as_str()),
+        (NODE_VARIABLE, spec.node.as_str()),
+        (COMPONENT_VARIABLE, spec.component.as_str()),
     ];
-    env.extend(markers.map(|(name, value)| (name.to_owned(), value.clone())));
+    env.extend(markers.map(|(name, value)| (name.to_owned(), value.to_owned())));
     Ok(NodeDef {
         name: spec.node.clone(),
         home: spec.home.clone(),

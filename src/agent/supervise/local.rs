@@ -15,11 +15,11 @@ use trialnet_host::registry::{self, RunEntry, Slot};
 use trialnet_model::sync::lock;
 
 use tokio::runtime::Handle;
-use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_files::confined::ConfinedDir;
-use trialnet_model::record::NodeEvent;
 use trialnet_logs::crash::ExitLog;
-use trialnet_model::{Ms, StopLimits};
+use trialnet_model::error::{Context, InfraCode, InfraError};
+use trialnet_model::record::NodeEvent;
+use trialnet_model::{Ms, NodeName, StopLimits};
 
 use self::logs::Logs;
 use self::protocol::{LocalRequest, Setup};
@@ -271,16 +271,16 @@ impl Platform for Host {
         process_table::members(&self.setup.run, groups)
     }
 
-    fn flush_output(&mut self, node: &str, leader: u32) {
+    fn flush_output(&mut self, node: &NodeName, leader: u32) {
         self.children.finish_assertions(leader);
         self.logs.flush(node);
     }
 
-    async fn exit_log(&mut self, node: &str, component: &str, _: Exit) -> ExitLog {
+    async fn exit_log(&mut self, node: &NodeName, component: &str, _: Exit) -> ExitLog {
         self.logs.read_end(node, component)
     }
 
-    fn publish(&mut self, node: &str, event: NodeEvent, _: &Process) {
+    fn publish(&mut self, node: &NodeName, event: NodeEvent, _: &Process) {
         let node = node.to_owned();
         Event::Node { number: 0, node, event }.broadcast(&mut self.clients);
     }

@@ -10,10 +10,10 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use trialnet_host::process_table::{self, Member, ProcessId};
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::record::NodeEvent;
-use trialnet_logs::crash::ExitLog;
 use trialnet_model::record::process::START_MARKER;
 use trialnet_model::{Ms, StopLimits};
 

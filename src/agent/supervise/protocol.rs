@@ -18,7 +18,7 @@ use trialnet_model::plan::command::Exec;
 use trialnet_model::record::NodeEvent;
 use trialnet_model::record::process::ExecutionState;
 use trialnet_model::record::traffic::Socket;
-use trialnet_model::{Ms, NodeName, StopLimits, Stress};
+use trialnet_model::{Ms, NodeName, StepId, StopLimits, Stress};
 
 use crate::net::proxy::SpecLink;
 use crate::net::udp_probe::UdpProbe;
@@ -208,7 +208,7 @@ pub enum SupervisorRequest {
     /// Sets the faults of this component's links until the fault lease expires. Unlisted links return to normal.
     Shape(Vec<LinkShape>),
     /// Runs these stressors, by fault ID, until the fault lease expires. Stressors not listed are stopped.
-    Stress(BTreeMap<String, Stress>),
+    Stress(BTreeMap<StepId, Stress>),
     /// Tells the supervisor whether a fault has made the node's data volume read-only. If `true`, the supervisor exits
     /// when the fault lease expires, because a container restart makes the volume writable again.
     MarkReadOnly(bool),
@@ -244,7 +244,7 @@ pub enum SupervisorRequest {
     /// Writes the marker files that show whether a power loss discards exactly the unsynced writes.
     WriteMarkers,
     /// Measures the stressor process of the fault with this ID. Returns a `StressUsage`, or `None` if none is running.
-    MeasureStress(String),
+    MeasureStress(StepId),
     /// Listens for, sends or counts the UDP datagrams that measure packet loss to or from the pod.
     Udp(UdpProbe),
     /// Connects to other pods, bypassing the link proxies. Returns an `Option<String>` for each: why it failed.

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use trialnet_host::process_table::Member;
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::clock::ClockSkew;
 use trialnet_model::fault::link::LinkShape;
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::record::NodeEvent;
-use trialnet_logs::crash::ExitLog;
 use trialnet_model::{Ms, NodeName, StopLimits};
 
 use super::node::{Exit, Node, Process};
@@ -42,16 +42,16 @@ pub(super) trait Platform {
 
     /// Passes the remaining output and assertions of a component to its log, once all of its processes have exited.
     /// `leader` is the PID of its main process.
-    fn flush_output(&mut self, node: &str, leader: u32);
+    fn flush_output(&mut self, node: &NodeName, leader: u32);
 
     /// Returns the last output of a component that has exited unexpectedly or with an error.
-    async fn exit_log(&mut self, node: &str, component: &str, exit: Exit) -> ExitLog;
+    async fn exit_log(&mut self, node: &NodeName, component: &str, exit: Exit) -> ExitLog;
 
     /// Saves the state of a process for the next container. Does nothing in the local supervisor, which never restarts.
     fn save(&mut self, _process: &Process) {}
 
     /// Sends a start or exit event of `node` to the connected clients. `process` is the state after the event.
-    fn publish(&mut self, node: &str, event: NodeEvent, process: &Process);
+    fn publish(&mut self, node: &NodeName, event: NodeEvent, process: &Process);
 
     /// Sends an infrastructure error to the connected clients as an event.
     fn report(&mut self, error: InfraError);
@@ -131,7 +131,7 @@ impl<P: Platform> Supervisor<P> {
             }
             SupervisorRequest::Copy(op) if !op.extra_time().is_zero() && !node.is_running() => {
                 // The supervisor must answer the renewals of the lease meanwhile.
-                let name = name.to_owned();
+                let name = node.def.name.clone();
                 let volume = data_volume(&node.def).map(Path::to_owned);
                 std::thread::spawn(move || {
                     let copied = volume.and_then(|volume| snapshots::copy(&volume, &op));

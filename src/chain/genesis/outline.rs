@@ -13,9 +13,9 @@ use std::sync::LazyLock;
 use regex::bytes::Regex;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
-use trialnet_model::definition::spec::Content;
 use trialnet_files::progress::{Progress, Tracked};
 use trialnet_files::text;
+use trialnet_model::definition::spec::Content;
 use trialnet_model::format_size;
 use trialnet_model::plan::overrides::GenesisSource;
 

@@ -6,8 +6,8 @@ use std::sync::Mutex;
 use bip32::XPrv;
 use bip39::{Error, Mnemonic};
 use trialnet_model::KeySeed;
-use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
+use trialnet_secrets as secrets;
 
 use crate::keys::secp256k1::Key;
 use crate::keys::{Purpose, secret};

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use trialnet_files::template_text;
 use trialnet_chain::accounts::COIN_TYPE;
 use trialnet_chain::genesis::path;
 use trialnet_chain::network::genesis_validators;
 use trialnet_chain::{ChainError, ConfigProblem, PathError};
+use trialnet_files::template_text;
 use trialnet_model::definition::FileSource;
 use trialnet_model::definition::spec::JobOutput;
 use trialnet_model::plan::overrides::AccountSource;

@@ -424,8 +424,8 @@ mod tests {
             ("full-0", Vote::No),
         ];
         let propose = trialnet_model::plan::governance::Propose {
-            id: "p".to_owned(),
-            votes: votes.map(|(node, vote)| (node.to_owned(), vote)).into(),
+            id: "p".into(),
+            votes: votes.map(|(node, vote)| (node.into(), vote)).into(),
             ..Default::default()
         };
         plan.steps = vec![Step::new(0, trialnet_model::Action::Propose(propose))];

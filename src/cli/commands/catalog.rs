@@ -5,12 +5,12 @@ use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 
 use trialnet_model::BackendKind;
-use trialnet_secrets as secrets;
 use trialnet_report::exit;
 use trialnet_report::run_dir::portable_path;
 use trialnet_report::suite::{Failure, RunIdentity, RunParameter};
 use trialnet_report::ui::Ui;
 use trialnet_scenario::{Assignments, Inputs, LoadedScenario, RunOutline, load_file_text, outline, read_source};
+use trialnet_secrets as secrets;
 
 use super::scenarios::{FileRun, LoadArgs, find_files};
 use crate::error::{CommandError, Result};

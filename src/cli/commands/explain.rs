@@ -5,8 +5,8 @@ use itertools::Itertools;
 use trialnet_model::series::BuiltinSeries;
 use trialnet_model::verdict::{MandatoryCheck, ObligationState, Verdict};
 use trialnet_model::{Invariant, codes};
-use trialnet_report::explanations::explanation_of;
 use trialnet_report::exit;
+use trialnet_report::explanations::explanation_of;
 use trialnet_report::ui::{Ui, paint};
 use trialnet_scenario::reference::{self, Key};
 

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use trialnet_secrets as secrets;
 use trialnet_report::exit;
 use trialnet_report::layout::{PLAN, RunDirError};
 use trialnet_report::run_dir::{RUNS, portable_path};
 use trialnet_report::suite::{Failure, RunIdentity, RunParameter, read_failures, read_project_failures};
 use trialnet_scenario::{Assignments, RunOutline};
+use trialnet_secrets as secrets;
 
 use super::catalog::{Candidate, Catalog, ScenarioFile};
 use crate::error::{CommandError, Result};

@@ -6,7 +6,7 @@ use clap::{Args, ValueHint};
 use itertools::Itertools;
 use serde_json::{Value, json};
 use trialnet_host::env;
-use trialnet_model::{count};
+use trialnet_model::count;
 use trialnet_report::exit;
 use trialnet_report::text::{ellipsize, prefixed, strip_controls};
 use trialnet_report::ui::{Ui, paint};

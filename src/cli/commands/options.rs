@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use clap::builder::PossibleValue;
 use clap::{Args, ValueEnum, ValueHint};
-use trialnet_kubernetes::provider::{Flags, ensure_kept};
 use trialnet_host::env;
+use trialnet_kubernetes::provider::{Flags, ensure_kept};
 use trialnet_model::{BackendKind, Capability, Plan, Provider};
 use trialnet_report::ui::Ui;
 

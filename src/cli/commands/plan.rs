@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
 use itertools::Itertools;
-use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_host::env;
+use trialnet_model::quorum::ExpectedLiveness;
 use trialnet_model::{
     Chaos, Keys, Network, Node, Outcome, Persistence, Plan, Role, ScenarioPlan, ScheduledFault, Start, Step, count,
 };
@@ -274,7 +274,8 @@ fn render_chaos(chaos: &Chaos) -> String {
 
 /// Renders a table with the start time, ID and description of each fault in a chaos schedule.
 pub(super) fn schedule_table(schedule: &[ScheduledFault]) -> String {
-    let row = |ScheduledFault { at, fault }: &ScheduledFault| [at.to_string(), fault.id.clone(), describe_fault(fault)];
+    let row =
+        |ScheduledFault { at, fault }: &ScheduledFault| [at.to_string(), fault.id.to_string(), describe_fault(fault)];
     table("  ", &schedule.iter().map(row).collect_vec())
 }
 

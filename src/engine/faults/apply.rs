@@ -33,11 +33,11 @@ use crate::stopping::Stopper;
 const MISBEHAVIOR_GRACE: StopLimits = StopLimits::fixed(Ms(500));
 
 /// Runs an operation on all nodes concurrently.
-pub(super) async fn for_each<'a, Op>(nodes: &'a [NodeName], op: impl Fn(&'a str) -> Op) -> Result<(), InfraError>
+pub(super) async fn for_each<'a, Op>(nodes: &'a [NodeName], op: impl Fn(&'a NodeName) -> Op) -> Result<(), InfraError>
 where
     Op: Future<Output = Result<(), InfraError>> + Send,
 {
-    let ops: Vec<Op> = nodes.iter().map(|node| op(node)).collect();
+    let ops: Vec<Op> = nodes.iter().map(op).collect();
     try_join_all(ops).await.map(drop)
 }
 
@@ -232,7 +232,7 @@ impl Injector {
     }
 
     /// Starts a node unless it is already running, and then pauses it if an active fault requires it to be paused.
-    pub(super) async fn ensure_started(&self, node: &str, desired: &DesiredState) -> Result<(), InfraError> {
+    pub(super) async fn ensure_started(&self, node: &NodeName, desired: &DesiredState) -> Result<(), InfraError> {
         let nodes = &self.prober.ops.nodes;
         let is_up = nodes.state(node).await.is_ok_and(|state| {
             state
@@ -267,7 +267,7 @@ impl Injector {
     }
 
     /// Sets a devnode's misbehavior, or clears it if `behavior` is `None`.
-    async fn set_misbehavior(&self, node: &str, behavior: Option<&str>) -> Result<(), InfraError> {
+    async fn set_misbehavior(&self, node: &NodeName, behavior: Option<&str>) -> Result<(), InfraError> {
         let Some(rpc) = self.prober.rpc.get(node) else {
             return Ok(());
         };
@@ -325,7 +325,7 @@ impl FaultController {
 
     /// Starts a node's exited components in the background, unless a fault keeps the node down or paused. Errors are
     /// only logged; the caller probes the node afterwards.
-    pub(super) fn start_components(self: &Arc<Self>, node: &str) {
+    pub(super) fn start_components(self: &Arc<Self>, node: &NodeName) {
         if lock(&self.state).desired().node(node).run <= DesiredRunState::Restarting {
             let node = [node.to_owned()];
             self.detach(|this| async move { Ok(this.injector.control(&node, ProcessOp::Start).await?) });

@@ -11,7 +11,7 @@ use trialnet_model::fault::port::PortShape;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::{
     Capability, Disruption, FaultDuration, Impairment, KubeNodeAction, Ms, NodeName, PacketAnomaly, Plan,
-    ProcessAction, Stress, VolumeCondition,
+    ProcessAction, StepId, Stress, VolumeCondition,
 };
 use trialnet_tasks::try_join_all;
 
@@ -40,7 +40,7 @@ pub(super) enum ProbeCheck {
     /// The [`NodeCheck`] holds for each of these nodes.
     Nodes(Vec<NodeName>, NodeCheck),
     /// The cluster nodes that the fault with this ID targets are disrupted or, once it is reverted, schedulable again.
-    KubeNodes(String),
+    KubeNodes(StepId),
     /// No bytes pass over these links, which other faults delay by at most this much.
     Cut(Vec<LinkId>, Ms),
     /// These links, which the fault must not cut and other faults delay by at most this much, still deliver bytes.
@@ -77,9 +77,9 @@ pub(super) enum NodeCheck {
     /// The node runs and responds to RPC. While it waits for that, the check restarts any component that has exited.
     Recovers,
     /// The stressor of the fault with this ID consumes the requested resources.
-    Stressed(String, Stress),
+    Stressed(StepId, Stress),
     /// The stressor of the fault with this ID is no longer running.
-    Unstressed(String),
+    Unstressed(StepId),
     /// The node's volume is read-only if `true`, and otherwise writable.
     ReadOnly(bool),
     Misbehaves(String),
@@ -223,7 +223,7 @@ impl<'a> ProbeChecks<'a> {
             Disruption::Dns(dns) => self.on(DesiredNode::has_containers, NodeCheck::Dns(dns.clone(), true)),
             Disruption::Port(port, _) => return self.on_port(port, None),
             Disruption::Clock(_) => {
-                let without = DesiredState::new(self.state, |other| other.id() != fault.id);
+                let without = DesiredState::new(self.state, |other| *other.id() != fault.id);
                 return self.on_each(DesiredNode::responds, |node| NodeCheck::Clock {
                     expected: self.desired.node(node).clock,
                     previous: without.node(node).clock,
@@ -620,7 +620,7 @@ impl FaultController {
 
     /// Waits until a node responds, or until only a later step can make it respond: it has exited at an upgrade height,
     /// or it waits for a quorum. Calls `on_down` whenever a component is down.
-    async fn wait_for_start(&self, node: &str, on_down: impl Fn(&str)) -> Probed {
+    async fn wait_for_start(&self, node: &NodeName, on_down: impl Fn(&NodeName)) -> Probed {
         let lacks_quorum = async {
             tokio::time::sleep(VERIFY_TIMEOUT.duration()).await;
             let name = node.to_owned();
@@ -639,7 +639,7 @@ impl FaultController {
         }
     }
 
-    async fn verify_node(self: &Arc<Self>, node: &str, check: &NodeCheck, timeout: Ms) -> Probed {
+    async fn verify_node(self: &Arc<Self>, node: &NodeName, check: &NodeCheck, timeout: Ms) -> Probed {
         let prober = &self.prober;
         match check {
             NodeCheck::Gone(component) => poll_probe(timeout, || prober.check_gone(node, component.as_deref())).await,

@@ -5,7 +5,7 @@
 //! ahead instead, for the rest of the run.
 
 use trialnet_model::quorum::effects::nets_of;
-use trialnet_model::{Capability, Disruption, NodeName};
+use trialnet_model::{Capability, Disruption, NodeName, StepId};
 
 use super::state::{ActiveFault, State};
 
@@ -48,7 +48,7 @@ impl State {
 
     /// Removes an active fault for its revert at the Unix time `now_ms`, like [`Self::remove`]. If the chain may have
     /// adopted its clock skew, that becomes the offset of all nodes.
-    pub(super) fn remove_for_revert(&mut self, id: &str, now_ms: i64) -> Option<ActiveFault> {
+    pub(super) fn remove_for_revert(&mut self, id: &StepId, now_ms: i64) -> Option<ActiveFault> {
         let adopted = self.adopted_offset(self.get(id)?, now_ms);
         self.clock_offset_ms += adopted.unwrap_or(0);
         let mut fault = self.remove(id)?;
@@ -83,7 +83,7 @@ mod tests {
             state.active.push(fault);
         }
         for id in 0..skews.len() {
-            state.remove_for_revert(&id.to_string(), DAY).unwrap();
+            state.remove_for_revert(&id.to_string().as_str().into(), DAY).unwrap();
         }
         let desired = state.desired();
         let nodes = state.nodes_with_clocks();

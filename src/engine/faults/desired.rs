@@ -14,7 +14,7 @@ use trialnet_model::fault::link::{LinkId, LinkShape, PacketShape};
 use trialnet_model::fault::misbehave;
 use trialnet_model::fault::port::{PortShape, PortShapes};
 use trialnet_model::{
-    Disruption, Impairment, KubeNodeAction, Ms, NodeName, OnRestart, ProcessAction, Stress, VolumeCondition,
+    Disruption, Impairment, KubeNodeAction, Ms, NodeName, OnRestart, ProcessAction, StepId, Stress, VolumeCondition,
 };
 
 use super::state::{ActiveFault, ImpairedLinks, State};
@@ -57,7 +57,7 @@ pub(super) enum DesiredRunState {
 pub(super) struct DesiredNode {
     pub(super) run: DesiredRunState,
     /// The node's stressors, by fault ID.
-    pub(super) stressors: BTreeMap<String, Stress>,
+    pub(super) stressors: BTreeMap<StepId, Stress>,
     pub(super) read_only: bool,
     pub(super) disk_faults: Vec<DiskFault>,
     pub(super) clock: ClockSkew,
@@ -225,7 +225,7 @@ impl DesiredState {
         }
     }
 
-    fn node_mut(&mut self, name: &str) -> &mut DesiredNode {
+    fn node_mut(&mut self, name: &NodeName) -> &mut DesiredNode {
         self.nodes.entry(name.to_owned()).or_default()
     }
 
@@ -252,8 +252,8 @@ impl DesiredState {
     }
 
     /// Returns the desired packet loss and rate limit for traffic from one node to another.
-    pub(super) fn flow(&self, from: &str, to: &str) -> PacketShape {
-        let pair = (from.to_owned(), to.to_owned());
+    pub(super) fn flow(&self, from: &NodeName, to: &NodeName) -> PacketShape {
+        let pair = (from.clone(), to.clone());
         let impaired = self.flows.get(&pair).cloned();
         impaired.unwrap_or(PacketShape {
             from: pair.0,

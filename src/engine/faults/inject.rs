@@ -169,7 +169,7 @@ impl FaultController {
 
     /// Waits for a node's consensus process to exit after its ABCI application was killed, and kills the process if it
     /// does not. With a request in flight, CometBFT 0.38 may hang during shutdown while still serving RPC.
-    async fn ensure_core_exits(self: &Arc<Self>, node: &str) -> Result<Option<Evidence>, InfraError> {
+    async fn ensure_core_exits(self: &Arc<Self>, node: &NodeName) -> Result<Option<Evidence>, InfraError> {
         let nodes = &self.prober.ops.nodes;
         let exited = poll_until(CORE_EXIT_TIMEOUT, || async {
             let mut components = nodes.state(node).await.map_err(drop)?.components.into_iter();
@@ -205,7 +205,7 @@ impl FaultController {
     }
 
     /// Deletes a node's data except the paths in `keep`, and checks that it is gone.
-    async fn wipe_node(&self, node: &str, keep: &[String]) -> Result<(), InfraError> {
+    async fn wipe_node(&self, node: &NodeName, keep: &[String]) -> Result<(), InfraError> {
         let volumes = self.prober.ops.volumes()?;
         volumes.wipe(node, keep).await?;
         for pattern in LEFTOVER_PATTERNS {

@@ -23,7 +23,7 @@ impl FaultController {
 
     /// Probes the latency for the last time, and records a failure if it has vanished or never had an effect.
     pub(crate) async fn recheck_latency(self: &Arc<Self>) {
-        let Some(delay) = lock(&self.state).get(Network::LATENCY_ID).cloned() else {
+        let Some(delay) = lock(&self.state).get(&Network::LATENCY_ID.into()).cloned() else {
             return;
         };
         if delay.masked {

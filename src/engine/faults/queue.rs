@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn a_ticket_waits_only_for_earlier_ones_of_its_resources() {
         let mut queues = Queues::default();
-        let node = ["a".to_owned(), "a".to_owned()];
+        let node = ["a".into(), "a".into()];
         let first = queues.enter_nodes(&node).wait().now_or_never().unwrap();
         let mut second = Box::pin(queues.enter_nodes(&node).wait());
         assert!(queues.enter([Resource::Links]).wait().now_or_never().is_some());

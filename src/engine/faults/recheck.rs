@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use tokio::time::{Instant, sleep_until};
 use trialnet_model::sync::lock;
-use trialnet_model::{FaultDuration, Ms};
+use trialnet_model::{FaultDuration, Ms, StepId};
 use trialnet_tasks::join_all;
 
 use super::checks::{Occasion, ProbeCheck, ProbeChecks};
@@ -44,7 +44,7 @@ fn next_check_time(now: Instant, ends: Option<Instant>) -> Option<Instant> {
 
 impl FaultController {
     /// Marks a fault as verified, and starts the timers for its expiry and its periodic rechecks.
-    pub(super) fn start_timers(self: &Arc<Self>, id: &str) {
+    pub(super) fn start_timers(self: &Arc<Self>, id: &StepId) {
         let now = Instant::now();
         let timers = self.update(|state| {
             let fault = state.get_mut(id)?;
@@ -63,7 +63,7 @@ impl FaultController {
     }
 
     /// Rechecks a fault until it expires, and then reverts it.
-    async fn run_timers(self: Arc<Self>, id: String, verified: Instant, expires: Option<Instant>) {
+    async fn run_timers(self: Arc<Self>, id: StepId, verified: Instant, expires: Option<Instant>) {
         let mut next = next_check_time(verified, expires);
         while let Some(due) = next {
             sleep_until(due).await;

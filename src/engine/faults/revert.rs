@@ -11,7 +11,7 @@ use trialnet_model::fault::clock::format_offset;
 use trialnet_model::record::evidence::{Evidence, describe_masking};
 use trialnet_model::record::process::Replacement;
 use trialnet_model::record::{FaultState, Record};
-use trialnet_model::{Disruption, Ms, NodeName};
+use trialnet_model::{Disruption, Ms, NodeName, StepId};
 use trialnet_tasks::{join_all, try_join_all};
 
 use super::apply::for_each;
@@ -44,7 +44,7 @@ struct Revert {
 
 impl FaultController {
     /// Probes the faults one last time, then reverts them in order. Resolves when all reverts are verified.
-    pub(crate) fn heal(self: &Arc<Self>, ids: Vec<String>) -> Outcome {
+    pub(crate) fn heal(self: &Arc<Self>, ids: Vec<StepId>) -> Outcome {
         let rechecks = self.recheck(
             |id| ids.iter().any(|healed| healed == id),
             Occasion::Final,
@@ -64,7 +64,7 @@ impl FaultController {
 
     /// Reverts these faults and verifies the reverts. Faults that share a node, or that both affect links, are reverted
     /// in the order of `ids`.
-    pub(super) fn revert(self: &Arc<Self>, ids: &[String]) -> Outcome {
+    pub(super) fn revert(self: &Arc<Self>, ids: &[StepId]) -> Outcome {
         let (change, changes_begun, reverts, verifications) = self.update(|state| {
             let reverts: Vec<Revert> = ids.iter().filter_map(|id| self.begin_revert(state, id)).collect();
             // Each check expects the state after all of these reverts, so they are not yet listed as pending.
@@ -92,7 +92,7 @@ impl FaultController {
     }
 
     /// Removes a fault from the active faults, and queues its revert. Returns `None` if the fault has already ended.
-    fn begin_revert(&self, state: &mut State, id: &str) -> Option<Revert> {
+    fn begin_revert(&self, state: &mut State, id: &StepId) -> Option<Revert> {
         let Some(fault) = state.remove_for_revert(id, unix_ms()) else {
             let targets = state.plan.fault(id).map_or(&[][..], |fault| fault.targets.nodes());
             self.engine.record_fault(id, FaultState::AlreadyEnded, targets, "");
@@ -280,7 +280,7 @@ impl FaultController {
 
     /// Ends a fault on one target, because Kubernetes has replaced the target's pod or one of its containers. If no
     /// node or link remains affected, waits for the replaced nodes to respond, and then reverts the whole fault.
-    pub(super) fn drop_target(self: &Arc<Self>, id: &str, node: NodeName, replacement: Replacement) {
+    pub(super) fn drop_target(self: &Arc<Self>, id: &StepId, node: NodeName, replacement: Replacement) {
         let nodes = [node.clone()];
         let queued = self.update(|state| {
             let fault = state.get_mut(id)?;
@@ -313,7 +313,7 @@ impl FaultController {
                     tracing::debug!("{id} has ended, but not all targets have recovered: {failure}");
                 }
                 if !fault.ended.is_cancelled() {
-                    drop(this.revert(&[id.to_owned()]));
+                    drop(this.revert(std::slice::from_ref(id)));
                 }
             }
             // The revert tries again, and reports a failure.
@@ -421,7 +421,7 @@ impl FaultController {
 }
 
 /// Attempts a revert up to [`REVERT_ATTEMPTS`] times, and returns the last error if all attempts fail.
-async fn retry_revert<Reverting>(id: &str, revert: impl Fn() -> Reverting) -> Result<(), InfraError>
+async fn retry_revert<Reverting>(id: &StepId, revert: impl Fn() -> Reverting) -> Result<(), InfraError>
 where
     Reverting: Future<Output = Result<(), InfraError>>,
 {

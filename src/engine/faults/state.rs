@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use trialnet_model::fault::link::LinkId;
 use trialnet_model::plan::service::ServiceStart;
-use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, Ms, NodeName, Plan, Start};
+use trialnet_model::{Disruption, Fault, Impact, Impairment, LinkSet, Ms, NodeName, Plan, Start, StepId};
 
 use super::desired::{DesiredRunState, DesiredState};
 use super::queue::{Queues, Resource, Ticket};
@@ -112,7 +112,7 @@ impl ActiveFault {
         }
     }
 
-    pub(super) fn id(&self) -> &str {
+    pub(super) fn id(&self) -> &StepId {
         &self.fault.id
     }
 
@@ -192,20 +192,20 @@ impl State {
     }
 
     /// Returns whether a step injects the fault with this ID, rather than a repetition or the chaos schedule.
-    pub(super) fn is_of_step(&self, id: &str) -> bool {
-        self.plan.faults().any(|(_, planned)| planned.id == id)
+    pub(super) fn is_of_step(&self, id: &StepId) -> bool {
+        self.plan.faults().any(|(_, planned)| planned.id == *id)
     }
 
-    pub(super) fn get(&self, id: &str) -> Option<&ActiveFault> {
+    pub(super) fn get(&self, id: &StepId) -> Option<&ActiveFault> {
         self.active.iter().find(|active| active.id() == id)
     }
 
-    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut ActiveFault> {
+    pub(super) fn get_mut(&mut self, id: &StepId) -> Option<&mut ActiveFault> {
         self.active.iter_mut().find(|active| active.id() == id)
     }
 
     /// Removes a fault from the active faults, which stops its expiry and recheck timers. `None` if it is not active.
-    pub(super) fn remove(&mut self, id: &str) -> Option<ActiveFault> {
+    pub(super) fn remove(&mut self, id: &StepId) -> Option<ActiveFault> {
         let position = self.active.iter().position(|active| active.id() == id)?;
         self.active[position].ended.cancel();
         Some(self.active.remove(position))

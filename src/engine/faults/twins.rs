@@ -23,7 +23,7 @@ const INITIAL_HOME: &str = "[twin]";
 pub(super) async fn start_twin(
     prober: &Prober,
     engine: &EngineHandle,
-    validator: &str,
+    validator: &NodeName,
     paths: &[String],
 ) -> Result<(), InfraError> {
     let twin = Node::twin_name(validator);
@@ -68,7 +68,7 @@ impl TwinCheck {
 }
 
 impl FaultController {
-    pub(super) async fn check_twin(&self, validator: &str, check: TwinCheck, timeout: Ms) -> Probed {
+    pub(super) async fn check_twin(&self, validator: &NodeName, check: TwinCheck, timeout: Ms) -> Probed {
         match check {
             TwinCheck::Runs => self.verify_twin(validator).await,
             TwinCheck::HasKey => self.verify_twin_key(validator).await.map(|_| Vec::new()),
@@ -78,7 +78,7 @@ impl FaultController {
 
     /// Verifies that the twin of `validator` runs with the validator's key. A twin votes only once it has caught up, so
     /// this also waits for that, unless other faults separate it from a quorum.
-    async fn verify_twin(&self, validator: &str) -> Probed {
+    async fn verify_twin(&self, validator: &NodeName) -> Probed {
         let twin = Node::twin_name(validator);
         let goal = self.engine.query(|judge| judge.view().quorum_height()).await;
         self.prober
@@ -108,7 +108,7 @@ impl FaultController {
     }
 
     /// Verifies that the twin of `validator` has the validator's key files, and returns their number.
-    async fn verify_twin_key(&self, validator: &str) -> Result<usize, ProbeFailure> {
+    async fn verify_twin_key(&self, validator: &NodeName) -> Result<usize, ProbeFailure> {
         let twin = Node::twin_name(validator);
         let keys = self.key_digests(validator).await?;
         if keys.is_empty() || keys != self.key_digests(&twin).await? {
@@ -130,7 +130,7 @@ impl FaultController {
         let plan = std::sync::Arc::clone(&state.plan);
         for active in &mut state.active {
             if active.fault.started_nodes().contains(twin)
-                && plan.faults().any(|(_, planned)| planned.id == active.id())
+                && plan.faults().any(|(_, planned)| planned.id == *active.id())
             {
                 active.catch_up_goal = Some(goal);
             }
@@ -157,7 +157,7 @@ impl FaultController {
     }
 
     /// Returns the digests of a node's key files, and of the files up to two levels below its key directories.
-    async fn key_digests(&self, node: &str) -> Result<Vec<Digest>, InfraError> {
+    async fn key_digests(&self, node: &NodeName) -> Result<Vec<Digest>, InfraError> {
         let mut digests = Vec::new();
         for path in &self.key_files {
             for below in ["", "/*", "/*/*"] {

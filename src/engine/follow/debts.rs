@@ -8,7 +8,7 @@ use trialnet_judge::Debt;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::FINALITY_BLOCKS;
 use trialnet_model::record::tx::UncommittedTx;
-use trialnet_model::{Load, NodeName};
+use trialnet_model::{Load, NodeName, StepId};
 use trialnet_observer::history::read_block_txs;
 use trialnet_rpc::{Committed, Rpc, RpcError};
 
@@ -83,7 +83,7 @@ pub(crate) async fn count_follow_ups(network: &Network, load: &Load, sample: &Lo
 
 /// Tracks a transaction that the load `id` has sent after its end, and that `node` has accepted. It counts as a debt,
 /// but not toward the load's measurements.
-pub(crate) async fn track_extra_tx(network: &Arc<Network>, id: &str, node: &NodeName, hash: &str) {
+pub(crate) async fn track_extra_tx(network: &Arc<Network>, id: &StepId, node: &NodeName, hash: &str) {
     let tx = accepted_now(network, node, hash).await;
     network.txs.add_uncommitted(id, tx.clone());
     let id = id.to_owned();
@@ -124,7 +124,7 @@ pub(crate) async fn record_uncommitted(network: &Network) {
 }
 
 /// Records the commit of a load's transaction whose tracking had ended. It shows that the chain had a backlog.
-fn record_late_result(network: &Network, id: &str, debt: &UncommittedTx, tx: &Committed) {
+fn record_late_result(network: &Network, id: &StepId, debt: &UncommittedTx, tx: &Committed) {
     network.engine.record(Record::LoadTxResult {
         id: id.to_owned(),
         height: tx.height,

@@ -80,7 +80,7 @@ impl LoadSample {
     }
 
     /// Whether a tracked transaction has succeeded that `node` accepted after the time `since`.
-    pub(crate) fn has_commit_after(&self, node: &str, since: Ms) -> bool {
+    pub(crate) fn has_commit_after(&self, node: &NodeName, since: Ms) -> bool {
         lock(&self.last_committed).get(node) > Some(&since)
     }
 

@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering;
 use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep};
 use trialnet_judge::Judge;
-use trialnet_model::NodeName;
 use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::sync::lock;
+use trialnet_model::{NodeName, StepId};
 use trialnet_observer::history::{find_pruning_boundary, serves};
 use trialnet_rpc::{RefusalKind, Rpc};
 use trialnet_tasks::join_all;
@@ -92,12 +92,12 @@ struct Recheck {
 }
 
 /// Asks `node` again for its commits. Returns the results by step ID.
-async fn look_up_commits(network: &Network, node: &NodeName) -> BTreeMap<String, Recheck> {
+async fn look_up_commits(network: &Network, node: &NodeName) -> BTreeMap<StepId, Recheck> {
     let rpc = &network.rpc[node];
     let mut commits = network.txs.commits_of(node);
     // Newest first, so that an index that expires meanwhile still lacks only the oldest transactions.
     commits.sort_by_key(|commit| Reverse(commit.result.height));
-    let mut results: BTreeMap<String, Recheck> = BTreeMap::new();
+    let mut results: BTreeMap<StepId, Recheck> = BTreeMap::new();
     let mut missing = Vec::new();
     let mut oldest_indexed = u64::MAX;
     let mut is_answering = true;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::NodeName;
 use trialnet_model::record::Record;
 use trialnet_model::record::tx::TxResult;
 use trialnet_model::sync::lock;
+use trialnet_model::{NodeName, StepId};
 use trialnet_rpc::{BlockTxs, Committed, Rpc};
 
 use crate::network::Network;
@@ -24,7 +24,7 @@ pub(super) fn to_result(hash: &str, tx: &Committed) -> TxResult {
 }
 
 /// Records the final result that `node` has reported for a transaction of the load `id`, and keeps it for the audit.
-pub(crate) fn record_load_commit(network: &Network, node: &NodeName, id: &str, hash: &str, tx: &Committed) {
+pub(crate) fn record_load_commit(network: &Network, node: &NodeName, id: &StepId, hash: &str, tx: &Committed) {
     let commit = Commit {
         id: id.to_owned(),
         result: to_result(hash, tx),
@@ -35,7 +35,7 @@ pub(crate) fn record_load_commit(network: &Network, node: &NodeName, id: &str, h
 
 /// Records `commits` as the results that `node` has reported.
 pub(super) fn record_results(network: &Network, node: &NodeName, commits: Vec<Commit>) {
-    let mut by_step: BTreeMap<String, Vec<TxResult>> = BTreeMap::new();
+    let mut by_step: BTreeMap<StepId, Vec<TxResult>> = BTreeMap::new();
     for commit in commits {
         by_step.entry(commit.id).or_default().push(commit.result);
     }

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use trialnet_model::definition::query::Queries;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::{Record, RpcFailure, TxEvent};
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Ms, NodeName, StepId};
 use trialnet_rpc::{Committed, RefusalKind, Rpc, RpcError};
 
 use super::debts::accepted_now;
@@ -30,14 +30,14 @@ fn is_unusable(error: &RpcError) -> bool {
 }
 
 /// Records an event of the transaction of the step `id`.
-pub(crate) fn record_tx(network: &Network, id: &str, event: TxEvent) {
+pub(crate) fn record_tx(network: &Network, id: &StepId, event: TxEvent) {
     network.txs.update(id, &event);
     let id = id.to_owned();
     network.engine.record(Record::Tx { id, event });
 }
 
 /// Records that `node` has accepted the transaction of the step `id`, and starts polling every node for its commit.
-pub(crate) async fn start_tracking(network: &Arc<Network>, id: &str, node: NodeName, hash: &str) {
+pub(crate) async fn start_tracking(network: &Arc<Network>, id: &StepId, node: NodeName, hash: &str) {
     if network.plan.network.queries().is_none_or(Queries::can_find_tx) && !commits_on_send(network) {
         network
             .txs
@@ -56,7 +56,7 @@ pub(crate) async fn start_tracking(network: &Arc<Network>, id: &str, node: NodeN
 }
 
 /// Polls a node until it reports the transaction as final, and then keeps checking that the node has not lost it.
-async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeName, rpc: Rpc) {
+async fn track_tx(network: Arc<Network>, id: StepId, hash: String, node: NodeName, rpc: Rpc) {
     let queries = network.plan.network.queries();
     let has_own_lookup = queries.is_some_and(|queries| queries.tx.is_some());
     // An earlier run of the chain may have committed the same bytes.
@@ -144,7 +144,7 @@ async fn track_tx(network: Arc<Network>, id: String, hash: String, node: NodeNam
 }
 
 /// Records that the lookups on a node have begun to fail with `error` or, with `None`, work again.
-fn record_lookup(network: &Network, id: &str, node: &NodeName, error: Option<String>) {
+fn record_lookup(network: &Network, id: &StepId, node: &NodeName, error: Option<String>) {
     let node = node.clone();
     record_tx(network, id, TxEvent::Lookup { node, error });
 }
@@ -160,7 +160,7 @@ async fn process_started(network: &Network, node: &NodeName) -> Option<Ms> {
 
 /// Records the result of the step `id`, unless another node has reported all of it. Returns `tx` with the reason for
 /// its failure, which an Ethereum receipt lacks.
-async fn record_result(network: &Network, id: &str, hash: &str, rpc: &Rpc, mut tx: Committed) -> Committed {
+async fn record_result(network: &Network, id: &StepId, hash: &str, rpc: &Rpc, mut tx: Committed) -> Committed {
     let known = network.results.get(id).filter(|known| known.get("gas_used").is_some());
     let result = match known {
         Some(known) => known,
@@ -192,7 +192,7 @@ async fn is_new_result(rpc: &Rpc, hash: &str, reported: Option<(u64, u64)>, tx: 
 
 /// Asks a node again whether it has committed the transaction `id` after each restart of the node, and records the
 /// commit if so. Never resolves.
-pub(crate) async fn refresh_tx(network: &Network, id: &str, node: &NodeName, rpc: &Rpc) -> ! {
+pub(crate) async fn refresh_tx(network: &Network, id: &StepId, node: &NodeName, rpc: &Rpc) -> ! {
     loop {
         let tx = (id.to_owned(), node.clone());
         if let Some(hash) = network

@@ -26,7 +26,7 @@ impl ReleaseValues {
             let mut values = self.0.get(&release.name).cloned().unwrap_or_default();
             for file in std::mem::take(&mut release.values_files) {
                 let failure = "cannot read a values file";
-                let text = template_text::read(file).context(InfraCode::Helm, failure)?;
+                let text = template_text::read(&file).context(InfraCode::Helm, failure)?;
                 let document = yaml::parse_document(text).context(InfraCode::Helm, failure)?;
                 // A file with only comments sets nothing.
                 if document.is_object() {

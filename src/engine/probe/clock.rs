@@ -6,6 +6,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::{Instant, sleep};
+use trialnet_model::NodeName;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::clock::{ClockSkew, format_offset};
 use trialnet_model::record::evidence::Evidence;
@@ -51,7 +52,13 @@ impl DateSample {
     }
 
     /// Returns evidence if the date shows that the clock has moved from the `previous` skew to the `expected` one.
-    fn confirm(self, node: &str, expected: ClockSkew, previous: ClockSkew, baseline: OffsetRange) -> Option<Evidence> {
+    fn confirm(
+        self,
+        node: &NodeName,
+        expected: ClockSkew,
+        previous: ClockSkew,
+        baseline: OffsetRange,
+    ) -> Option<Evidence> {
         let (is_early, is_late) = self.deviation(expected, baseline);
         let (went_back, went_forward) = self.deviation(previous, baseline);
         // Some servers, such as hyper, keep sending their cached date until the clock passes it again.
@@ -65,7 +72,7 @@ impl DateSample {
 
 impl Prober {
     /// Measures how far a node's clock is from the host's, as it may be in a remote cluster.
-    pub(crate) async fn calibrate_clock(&self, node: &str) -> Result<(), InfraError> {
+    pub(crate) async fn calibrate_clock(&self, node: &NodeName) -> Result<(), InfraError> {
         let (end, mut range) = (Instant::now() + SAMPLE_TIME, (i64::MIN, i64::MAX));
         while Instant::now() < end {
             let sample = poll_until(VERIFY_TIMEOUT, || self.sample_date(node)).await;
@@ -87,7 +94,7 @@ impl Prober {
     }
 
     /// Checks that a node's clock has the `expected` skew instead of the `previous` one.
-    pub(crate) async fn check_clock(&self, node: &str, expected: ClockSkew, previous: ClockSkew) -> Probed {
+    pub(crate) async fn check_clock(&self, node: &NodeName, expected: ClockSkew, previous: ClockSkew) -> Probed {
         let baseline = lock(&self.clock_baselines).get(node).copied().unwrap_or_default();
         let (end, mut first_date) = (Instant::now() + SAMPLE_TIME, None);
         loop {
@@ -116,7 +123,7 @@ impl Prober {
         }
     }
 
-    async fn sample_date(&self, node: &str) -> Result<DateSample, RpcError> {
+    async fn sample_date(&self, node: &NodeName) -> Result<DateSample, RpcError> {
         let sent = unix_ms();
         let date = self.rpc[node].connection().server_date().await?;
         let date = date.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
@@ -143,7 +150,9 @@ mod tests {
             date,
             received: 100_905,
         };
-        sample.confirm("a", skew(expected), skew(previous), baseline).is_some()
+        sample
+            .confirm(&"a".into(), skew(expected), skew(previous), baseline)
+            .is_some()
     }
 
     #[test]

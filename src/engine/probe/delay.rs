@@ -335,8 +335,8 @@ mod tests {
 
     fn link(from: &str, to: &str) -> LinkId {
         LinkId {
-            from: from.to_owned(),
-            to: to.to_owned(),
+            from: from.into(),
+            to: to.into(),
             port: "p2p".to_owned(),
         }
     }
@@ -417,7 +417,10 @@ mod tests {
             assert_eq!(track_attempts(&attempts[..24]).unwrap_err().state(), None);
             let strong = track_attempts(&attempts).unwrap_err();
             assert_eq!(strong.state(), Some(FaultState::ExceededScope), "{strong:?}");
-            assert!(strong.collateral.contains(&"b".to_owned()), "{strong:?}");
+            assert!(
+                strong.collateral.contains(&"b".to_owned().as_str().into()),
+                "{strong:?}"
+            );
             // One attempt within bounds is enough to pass.
             let once = [&attempts[..], &[(205, 1, 1)]].concat();
             assert_eq!(track_attempts(&once), Ok(()));

@@ -1,8 +1,8 @@
 //! Probes of a node's disk I/O. They use files in the node's home, through the same mount as the node.
 
-use trialnet_model::Ms;
 use trialnet_model::fault::disk::{DiskFault, SYNCED_MARKER, UNSYNCED_MARKER, combined_effect};
 use trialnet_model::record::evidence::Evidence;
+use trialnet_model::{Ms, NodeName};
 
 use super::{ProbeFailure, Probed, Prober};
 
@@ -11,7 +11,7 @@ const EXPECTED_FAILURES: u32 = 10;
 
 impl Prober {
     /// Checks that each operation of `fault` is delayed, or fails at times.
-    pub(crate) async fn check_disk_fault(&self, node: &str, fault: &DiskFault) -> Probed {
+    pub(crate) async fn check_disk_fault(&self, node: &NodeName, fault: &DiskFault) -> Probed {
         let mut all = Vec::new();
         for &operation in &fault.operations {
             let sample = self.ops.disks()?.probe_disk(node, operation).await?;
@@ -36,7 +36,7 @@ impl Prober {
     }
 
     /// Checks that the active `fault` has delayed or failed one of the node's own operations.
-    pub(crate) async fn check_disk_affected(&self, node: &str, fault: &DiskFault) -> Result<(), ProbeFailure> {
+    pub(crate) async fn check_disk_affected(&self, node: &NodeName, fault: &DiskFault) -> Result<(), ProbeFailure> {
         if self.ops.disks()?.disk_activity(node).await?.affected_by.contains(fault) {
             return Ok(());
         }
@@ -47,7 +47,7 @@ impl Prober {
     }
 
     /// Checks that the operations of the reverted `fault` have only the delays and errors of the `others`.
-    pub(crate) async fn check_disk_healed(&self, node: &str, fault: &DiskFault, others: &[DiskFault]) -> Probed {
+    pub(crate) async fn check_disk_healed(&self, node: &NodeName, fault: &DiskFault, others: &[DiskFault]) -> Probed {
         let mut all = Vec::new();
         for &operation in &fault.operations {
             let sample = self.ops.disks()?.probe_disk(node, operation).await?;
@@ -72,7 +72,7 @@ impl Prober {
 
     /// Checks that a power loss has emptied the marker file that was not synced, and has spared the other.
     /// The node must have written to the same disk. It need not lose anything, because it may sync every write.
-    pub(crate) async fn check_markers(&self, node: &str) -> Probed {
+    pub(crate) async fn check_markers(&self, node: &NodeName) -> Probed {
         for (marker, must_survive) in [(SYNCED_MARKER, true), (UNSYNCED_MARKER, false)] {
             let size = self
                 .ops

@@ -254,8 +254,8 @@ pub(super) mod tests {
     pub(crate) fn link_evidence(first_byte: u64, baseline: u64) -> LinkEvidence {
         LinkEvidence {
             link: LinkId {
-                from: "a".to_owned(),
-                to: "b".to_owned(),
+                from: "a".into(),
+                to: "b".into(),
                 port: "p2p".to_owned(),
             },
             first_byte: Some(Ms(first_byte)),

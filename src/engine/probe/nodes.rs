@@ -9,7 +9,7 @@ use trialnet_model::fault::volume::VolumeEvidence;
 use trialnet_model::record::RpcFailure;
 use trialnet_model::record::evidence::{Evidence, RpcState};
 use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState, Replacement, StressEvidence};
-use trialnet_model::{Ms, NodeName, Stress, format_size};
+use trialnet_model::{Ms, NodeName, StepId, Stress, format_size};
 use trialnet_tasks::try_join_all;
 
 use super::{Attempts, ProbeFailure, Probed, Prober, poll_probe, poll_until};
@@ -28,14 +28,14 @@ const MISBEHAVIOR_TIMEOUT: Ms = Ms::secs(10);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartFailure {
     #[error("{node} ({component}) is down")]
-    Exited { node: String, component: String },
+    Exited { node: NodeName, component: String },
     #[error(transparent)]
     Unreachable(ProbeFailure),
 }
 
 impl Prober {
     /// Checks that a node's processes are gone and its RPC port is closed, or that the named component is gone.
-    pub(crate) async fn check_gone(&self, node: &str, component: Option<&str>) -> Probed {
+    pub(crate) async fn check_gone(&self, node: &NodeName, component: Option<&str>) -> Probed {
         let state = self.component_state(node, component).await?;
         require_state(node, &state, ExecutionState::Gone)?;
         if component.is_some() || self.services.contains_key(node) {
@@ -55,7 +55,7 @@ impl Prober {
     /// gone; otherwise each component (or the named one) must be in a new container or gone.
     pub(crate) async fn check_replaced(
         &self,
-        node: &str,
+        node: &NodeName,
         before: &NodeState,
         new_pod: bool,
         component: Option<&str>,
@@ -81,7 +81,7 @@ impl Prober {
 
     /// Checks that all containers of a node were replaced since `before`, and that the node responds and reports
     /// `version`, if that is set.
-    pub(crate) async fn check_rolled_out(&self, node: &str, before: &NodeState, version: Option<&str>) -> Probed {
+    pub(crate) async fn check_rolled_out(&self, node: &NodeName, before: &NodeState, version: Option<&str>) -> Probed {
         self.check_replaced(node, before, false, None).await?;
         let state = self.ops.nodes.state(node).await?;
         require_state(node, &state, ExecutionState::Running)?;
@@ -110,7 +110,7 @@ impl Prober {
 
     /// Checks that a node does not respond to RPC. With `hangs`, the request must time out; any other error is
     /// inconclusive.
-    pub(crate) async fn check_unreachable(&self, node: &str, hangs: bool) -> Probed {
+    pub(crate) async fn check_unreachable(&self, node: &NodeName, hangs: bool) -> Probed {
         let (cause, detail) = self.require_rpc_failure(node, SHORT_RPC_TIMEOUT).await?;
         if hangs && cause != RpcFailure::Timeout {
             return Err(ProbeFailure::inconclusive(detail));
@@ -120,7 +120,7 @@ impl Prober {
     }
 
     /// Checks that a node's processes are paused and its RPC does not respond.
-    pub(crate) async fn check_paused(&self, node: &str) -> Probed {
+    pub(crate) async fn check_paused(&self, node: &NodeName) -> Probed {
         let state = self.ops.nodes.state(node).await?;
         require_state(node, &state, ExecutionState::Paused)?;
         if self.services.contains_key(node) {
@@ -139,7 +139,7 @@ impl Prober {
     }
 
     /// Checks that no process of a node is paused.
-    pub(crate) async fn check_resumed(&self, node: &str) -> Probed {
+    pub(crate) async fn check_resumed(&self, node: &NodeName) -> Probed {
         match find_in_state(&self.ops.nodes.state(node).await?, ExecutionState::Paused) {
             Some(paused) => Err(unexpected_state(node, paused)),
             None => Ok(Vec::new()),
@@ -148,7 +148,13 @@ impl Prober {
 
     /// Verifies that a fault's stressor consumes the requested resources in each component of a node. A CPU-limited
     /// container may allocate memory or disk space slowly, so the timeout restarts as long as usage keeps growing.
-    pub(crate) async fn verify_stress(&self, node: &str, fault: &str, requested: Stress, timeout: Ms) -> Probed {
+    pub(crate) async fn verify_stress(
+        &self,
+        node: &NodeName,
+        fault: &StepId,
+        requested: Stress,
+        timeout: Ms,
+    ) -> Probed {
         let stressors = self.ops.stressors()?;
         let mut attempts = Attempts::new(timeout);
         let mut peak = None;
@@ -175,7 +181,7 @@ impl Prober {
     }
 
     /// Checks that the stressors (CPU, memory or disk consumers) that a fault started in a node have stopped.
-    pub(crate) async fn check_unstressed(&self, node: &str, fault: &str) -> Probed {
+    pub(crate) async fn check_unstressed(&self, node: &NodeName, fault: &StepId) -> Probed {
         let measured = self.ops.stressors()?.probe_stress(node, fault).await?;
         let Some(StressEvidence { component, .. }) = measured.iter().find(|stressor| stressor.observed.is_some())
         else {
@@ -186,7 +192,7 @@ impl Prober {
     }
 
     /// Checks that a node's volume is read-only or writable, by its mount flags and by creating a file.
-    pub(crate) async fn check_volume(&self, node: &str, read_only: bool) -> Probed {
+    pub(crate) async fn check_volume(&self, node: &NodeName, read_only: bool) -> Probed {
         let mut evidence = Vec::new();
         for VolumeEvidence { component, observed } in self.ops.mounts()?.probe_volume(node).await? {
             if observed.read_only != read_only || observed.write_error.is_some() != read_only {
@@ -206,7 +212,7 @@ impl Prober {
     }
 
     /// Checks that a lookup from a node's pod has the result of `fault` if it `is_active`, and otherwise another one.
-    pub(crate) async fn check_dns(&self, node: &str, fault: &DnsFault, is_active: bool) -> Probed {
+    pub(crate) async fn check_dns(&self, node: &NodeName, fault: &DnsFault, is_active: bool) -> Probed {
         let name = fault.names[0].replace('*', "trialnet-probe");
         let result = self.ops.dns()?.probe_dns(node, &name).await?;
         let evidence = Evidence::Dns {
@@ -226,7 +232,7 @@ impl Prober {
 
     /// Waits until all components of a node run and it responds, or until a service is ready. Calls `on_down` whenever
     /// a component is down.
-    pub(crate) async fn wait_for_rpc(&self, node: &str, timeout: Ms, on_down: impl Fn(&str)) -> Probed {
+    pub(crate) async fn wait_for_rpc(&self, node: &NodeName, timeout: Ms, on_down: impl Fn(&NodeName)) -> Probed {
         let attempt = || async {
             let state = self.ops.nodes.state(node).await?;
             if find_in_state(&state, ExecutionState::Gone).is_some() {
@@ -252,7 +258,7 @@ impl Prober {
     /// to RPC. Returns the evidence and the version that the node reports.
     pub(crate) async fn wait_for_restart(
         &self,
-        node: &str,
+        node: &NodeName,
         component: Option<&str>,
         before: &NodeState,
         timeout: Ms,
@@ -286,7 +292,7 @@ impl Prober {
     }
 
     /// Returns the highest start count among the node's components.
-    pub(crate) async fn generation(&self, node: &str) -> Result<u32, InfraError> {
+    pub(crate) async fn generation(&self, node: &NodeName) -> Result<u32, InfraError> {
         let components = self.ops.nodes.state(node).await?.components;
         let generations = components.iter().map(|component| component.generation);
         Ok(generations.max().unwrap_or(0))
@@ -299,7 +305,7 @@ impl Prober {
 
     /// Waits until the chain reaches the height at which a devnode starts to misbehave. Then verifies that the node has
     /// crashed or hangs, if `behavior` is `crash` or `hang`. A probe cannot observe other misbehaviors.
-    pub(crate) async fn verify_misbehavior(&self, node: &str, behavior: &str, timeout: Ms) -> Probed {
+    pub(crate) async fn verify_misbehavior(&self, node: &NodeName, behavior: &str, timeout: Ms) -> Probed {
         let (_, begins) = behavior.split_once('@').unwrap_or_default();
         let begins: u64 = begins.parse().unwrap_or(0);
         // Get the height from the other nodes, because this one may lie.
@@ -333,7 +339,7 @@ impl Prober {
     }
 
     /// Returns the state of all components of a node, or of the named one.
-    async fn component_state(&self, node: &str, component: Option<&str>) -> Result<NodeState, ProbeFailure> {
+    async fn component_state(&self, node: &NodeName, component: Option<&str>) -> Result<NodeState, ProbeFailure> {
         let mut state = self.ops.nodes.state(node).await?;
         if let Some(name) = component {
             state.components.retain(|component| component.name == name);
@@ -345,7 +351,7 @@ impl Prober {
     }
 
     /// Returns the software version that a node reports over RPC. An invalid or missing response is a failure.
-    async fn read_version(&self, node: &str) -> Result<String, ProbeFailure> {
+    async fn read_version(&self, node: &NodeName) -> Result<String, ProbeFailure> {
         self.check_responds(node).await?;
         let rpc = self.rpc[node].with_fresh_connections(VERSION_TIMEOUT);
         let version = rpc.read_version().await;
@@ -353,7 +359,7 @@ impl Prober {
     }
 
     /// Checks that a node gives a valid response to a status request.
-    async fn check_responds(&self, node: &str) -> Result<(), ProbeFailure> {
+    async fn check_responds(&self, node: &NodeName) -> Result<(), ProbeFailure> {
         self.request_status(node, LONG_RPC_TIMEOUT)
             .await
             .map_err(|(cause, detail)| match cause {
@@ -364,13 +370,13 @@ impl Prober {
     }
 
     /// Checks that a status request to a node fails, and returns the kind of failure and its description.
-    async fn require_rpc_failure(&self, node: &str, timeout: Ms) -> Result<(RpcFailure, String), ProbeFailure> {
+    async fn require_rpc_failure(&self, node: &NodeName, timeout: Ms) -> Result<(RpcFailure, String), ProbeFailure> {
         let failure = self.request_status(node, timeout).await.err();
         failure.ok_or_else(|| ProbeFailure::mismatch(format!("{node} still responds to RPC")))
     }
 
     /// Requests a node's status over a new connection.
-    async fn request_status(&self, node: &str, timeout: Ms) -> Result<(), (RpcFailure, String)> {
+    async fn request_status(&self, node: &NodeName, timeout: Ms) -> Result<(), (RpcFailure, String)> {
         let Some(rpc) = self.rpc.get(node) else {
             return Err((RpcFailure::InvalidResponse, format!("{node} has no RPC address")));
         };
@@ -385,12 +391,12 @@ fn find_in_state(state: &NodeState, run: ExecutionState) -> Option<&ComponentSta
 }
 
 /// Checks that every component of the node is in the state `run` (running, paused or gone).
-fn require_state(node: &str, state: &NodeState, run: ExecutionState) -> Result<(), ProbeFailure> {
+fn require_state(node: &NodeName, state: &NodeState, run: ExecutionState) -> Result<(), ProbeFailure> {
     let other = state.components.iter().find(|component| component.run != run);
     other.map_or(Ok(()), |other| Err(unexpected_state(node, other)))
 }
 
-fn unexpected_state(node: &str, ComponentState { name, pid, run, .. }: &ComponentState) -> ProbeFailure {
+fn unexpected_state(node: &NodeName, ComponentState { name, pid, run, .. }: &ComponentState) -> ProbeFailure {
     let pid = pid.map(|pid| format!(", pid {pid}")).unwrap_or_default();
     ProbeFailure::mismatch(match run {
         ExecutionState::Gone => format!("{name} of {node} is down"),
@@ -398,7 +404,7 @@ fn unexpected_state(node: &str, ComponentState { name, pid, run, .. }: &Componen
     })
 }
 
-fn processes(node: &str, observed: &NodeState, state: ExecutionState, rpc: Option<RpcState>) -> Vec<Evidence> {
+fn processes(node: &NodeName, observed: &NodeState, state: ExecutionState, rpc: Option<RpcState>) -> Vec<Evidence> {
     let components = &observed.components;
     vec![Evidence::Processes {
         node: node.to_owned(),
@@ -431,7 +437,7 @@ fn has_restarted(now: &ComponentState, before: &NodeState) -> bool {
 
 /// Checks that the measured usage of a stressor is as requested.
 fn check_stress(
-    node: &str,
+    node: &NodeName,
     StressEvidence { component, observed }: &StressEvidence,
     requested: Stress,
 ) -> Result<Evidence, ProbeFailure> {
@@ -524,7 +530,7 @@ mod tests {
                 cpu: 2,
                 memory: 3 << 20,
             };
-            check_stress("a", &evidence, requested)
+            check_stress(&"a".into(), &evidence, requested)
         };
         let good = StressUsage {
             full: 0,

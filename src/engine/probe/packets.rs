@@ -463,15 +463,15 @@ mod tests {
     #[test]
     fn old_and_new_rules_are_allowed_during_an_update() {
         let shape = |loss| PacketShape {
-            from: "a".to_owned(),
-            to: "b".to_owned(),
+            from: "a".into(),
+            to: "b".into(),
             loss,
             rate: None,
             anomalies: [].into(),
         };
         let pair = |from: &str, to: &str| PacketShape {
-            from: from.to_owned(),
-            to: to.to_owned(),
+            from: from.into(),
+            to: to.into(),
             loss: 0.3,
             rate: None,
             anomalies: [].into(),
@@ -502,8 +502,8 @@ mod tests {
         let burst = flood(rate);
         let whole = u64::from(burst.size + DATAGRAM_HEADERS);
         let observed = |received: u64, counted: u64| PacketEvidence {
-            from: "a".to_owned(),
-            to: "b".to_owned(),
+            from: "a".into(),
+            to: "b".into(),
             sent: burst.count,
             received: u32::try_from(received / whole).unwrap(),
             took: FLOOD_TIME,

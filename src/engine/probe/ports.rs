@@ -1,8 +1,8 @@
 //! Probes a fault on a port by connecting to it as its clients do.
 
-use trialnet_model::Ms;
 use trialnet_model::fault::port::{PortSample, PortShape};
 use trialnet_model::record::evidence::Evidence;
+use trialnet_model::{Ms, NodeName};
 
 use super::{MIN_MEASURABLE_DELAY, ProbeFailure, Probed, Prober};
 
@@ -49,7 +49,7 @@ impl PortCheck {
 
 impl Prober {
     /// Checks a port of `node` from every place in which its clients can run.
-    pub(crate) async fn check_port(&self, node: &str, check: &PortCheck) -> Probed {
+    pub(crate) async fn check_port(&self, node: &NodeName, check: &PortCheck) -> Probed {
         let port = &check.port;
         let samples = self.ops.clients()?.probe_port(node, port, check.timeout()).await?;
         let mut evidence = Vec::new();

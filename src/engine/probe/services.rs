@@ -1,11 +1,12 @@
 //! The readiness checks of services.
 
+use trialnet_model::NodeName;
 use trialnet_model::definition::query::Request;
-use trialnet_secrets::Secrets;
 use trialnet_model::plan::service::{Readiness, Service};
 use trialnet_model::record::RpcFailure::{Broken, InvalidResponse, Timeout};
 use trialnet_model::record::process::START_MARKER;
 use trialnet_rpc::Connection;
+use trialnet_secrets::Secrets;
 use trialnet_template::Variables;
 
 use super::{ProbeFailure, Prober};
@@ -23,7 +24,7 @@ pub(crate) struct ServiceProbe {
 
 impl Prober {
     /// Makes one attempt of the readiness check of the service `name`.
-    pub(super) async fn check_ready(&self, name: &str, probe: &ServiceProbe) -> Result<(), ProbeFailure> {
+    pub(super) async fn check_ready(&self, name: &NodeName, probe: &ServiceProbe) -> Result<(), ProbeFailure> {
         let reason = match &probe.ready {
             None => None,
             // A port-forward accepts every connection, so only a request shows whether the pod refuses it.

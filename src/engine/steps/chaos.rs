@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 use trialnet_model::record::FaultState;
-use trialnet_model::{Ms, ScheduledFault};
+use trialnet_model::{Ms, ScheduledFault, StepId};
 
 use crate::faults::Outcome;
 use crate::network::Network;
@@ -52,7 +52,7 @@ pub(crate) async fn run_chaos(network: &Network) {
 }
 
 /// Waits until the chaos fault `id` fits the budget, or until only the faults of steps can be in its way.
-async fn wait_for_budget(network: &Network, id: String) {
+async fn wait_for_budget(network: &Network, id: StepId) {
     let has_room = network.engine.wait_for_condition(move |judge| {
         let view = judge.view();
         view.has_chaos_settled() || view.budget_conflict(&id).is_none()

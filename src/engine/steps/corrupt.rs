@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use sha2::{Digest as _, Sha256};
-use trialnet_model::Corrupt;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::volume::Damage;
 use trialnet_model::record::NodeEvent;
+use trialnet_model::{Corrupt, NodeName};
 
 use super::failure::StepFailure;
 use crate::network::Network;
@@ -25,7 +25,7 @@ pub(super) async fn corrupt(network: &Network, step: &Corrupt) -> Result<(), Ste
 
 async fn corrupt_node(
     network: &Network,
-    node: &str,
+    node: &NodeName,
     Corrupt { id, file, bytes, .. }: &Corrupt,
 ) -> Result<(), InfraError> {
     let volumes = network.ops.volumes()?;

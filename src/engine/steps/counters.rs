@@ -4,6 +4,7 @@ mod log_lines;
 mod subscription;
 
 use tokio::time::Instant;
+use trialnet_model::NodeName;
 use trialnet_model::record::Record;
 use trialnet_model::record::reading::Reading;
 use trialnet_model::series::{Counter, SeriesCondition};
@@ -14,7 +15,7 @@ use crate::network::Network;
 pub(super) struct Counting<'a> {
     pub(super) network: &'a Network,
     pub(super) step: usize,
-    pub(super) node: &'a str,
+    pub(super) node: &'a NodeName,
     /// The step's condition, with its templates rendered.
     pub(super) tested: &'a SeriesCondition,
 }

@@ -9,7 +9,7 @@ use trialnet_model::error::InfraCode;
 use trialnet_model::plan::upgrade::Proposal;
 use trialnet_model::record::evidence::Evidence;
 use trialnet_model::record::{FaultState, ProposalState, Record, RpcFailure};
-use trialnet_model::{Fault, Ms, NodeName};
+use trialnet_model::{Fault, Ms, NodeName, StepId};
 use trialnet_rpc::{Committed, Rpc, RpcError};
 
 use super::failure::StepFailure;
@@ -67,7 +67,7 @@ impl ProposalError {
 /// are the nodes that must halt for the upgrade; RPC requests try them first. Returns the absolute upgrade height.
 pub(super) async fn pass_proposal(
     network: &Network,
-    step: &str,
+    step: &StepId,
     proposal: &Proposal,
     nodes: &[&NodeName],
 ) -> Result<u64, StepFailure> {
@@ -85,7 +85,7 @@ pub(super) async fn pass_proposal(
 
 async fn propose_and_vote(
     network: &Network,
-    step: &str,
+    step: &StepId,
     proposal: &Proposal,
     nodes: &[&NodeName],
     within: Ms,
@@ -101,7 +101,7 @@ async fn propose_and_vote(
     Ok(())
 }
 
-fn record_proposal(network: &Network, step: &str, proposal: &Proposal, state: ProposalState) {
+fn record_proposal(network: &Network, step: &StepId, proposal: &Proposal, state: ProposalState) {
     network.engine.record(Record::Proposal {
         id: step.to_owned(),
         plan: proposal.plan.clone(),

@@ -108,7 +108,7 @@ async fn send_operations(network: &Network, target: InputTarget<'_>, load: &Load
 }
 
 /// Sends `node` its share of a generated load's reads. Their results do not matter.
-async fn send_paced_reads(network: &Network, node: &str, load: &Load) {
+async fn send_paced_reads(network: &Network, node: &NodeName, load: &Load) {
     let definition = network.chain.definition(&network.plan.network);
     let operations: Vec<_> = definition.operations_of(OperationKind::Read).collect();
     let mut rng = SeededRng::new(network.plan.seed, &format!("reads of {} to {node}", load.id));
@@ -246,18 +246,18 @@ fn cannot_generate(error: RpcError) -> InfraError {
 }
 
 /// Returns the variables of an operation on `node`, whose random numbers are those of the generator `name`.
-fn operation_variables(network: &Network, node: &str, name: &str) -> Variables {
+fn operation_variables(network: &Network, node: &NodeName, name: &str) -> Variables {
     let rng = SeededRng::new(network.plan.seed, name);
     node_variables(network, node).for_operation(rng, &program_of(network, node), 0)
 }
 
-fn node_variables(network: &Network, node: &str) -> Variables {
+fn node_variables(network: &Network, node: &NodeName) -> Variables {
     network.variables_at(&network.addresses(), network.plan.node_index(node))
 }
 
 /// Returns the name that stands for the binary of the first component of `node` in a command.
-fn program_of(network: &Network, node: &str) -> String {
-    let spec = network.prepared.rendered.nodes.iter().find(|spec| spec.name == node);
+fn program_of(network: &Network, node: &NodeName) -> String {
+    let spec = network.prepared.rendered.nodes.iter().find(|spec| spec.name == *node);
     let aliases = spec
         .and_then(|spec| spec.components.first())
         .map(|component| component.program.aliases());

@@ -38,7 +38,7 @@ pub(super) async fn resolve_targets(
     let names = validators(&network.plan, network.chain, &validator_set.keys());
     let leader = poll_until(LEADER_TIMEOUT, || async {
         let address = proposer(network).await?;
-        let leader = names.get(&address.to_uppercase()).cloned().unwrap_or(address);
+        let leader = names.get(&address.to_uppercase()).cloned().unwrap_or(address.into());
         if !among.contains(&leader) {
             return Err(LeaderError::NotEligible(leader, among.join(", ")));
         }

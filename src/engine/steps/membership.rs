@@ -67,7 +67,7 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    fn on_node(node: &str, refusal: impl Into<Self>) -> Self {
+    fn on_node(node: &NodeName, refusal: impl Into<Self>) -> Self {
         Self::OnNode(node.to_owned(), Box::new(refusal.into()))
     }
 }
@@ -307,7 +307,12 @@ impl ValidatorSet {
     ///
     /// # Errors
     /// The node's key is unknown or not in the validator set, or the query failed.
-    pub(super) async fn check_removable(&self, network: &Network, rpc: &Rpc, validator: &str) -> Result<(), Refusal> {
+    pub(super) async fn check_removable(
+        &self,
+        network: &Network,
+        rpc: &Rpc,
+        validator: &NodeName,
+    ) -> Result<(), Refusal> {
         let address = self.key_of(network, validator)?.address;
         let set = rpc.validators(None).await?;
         if set.validators.iter().any(|member| member.address == address) {
@@ -355,7 +360,7 @@ impl ValidatorSet {
         }
     }
 
-    fn key_of(&self, network: &Network, validator: &str) -> Result<ValidatorKey, Refusal> {
+    fn key_of(&self, network: &Network, validator: &NodeName) -> Result<ValidatorKey, Refusal> {
         let key = validator_key(network.chain, &network.plan, &lock(&self.keys), validator);
         key.ok_or_else(|| Refusal::UnknownKey(validator.to_owned()))
     }
@@ -409,7 +414,7 @@ async fn wait_for_release(network: &Network, membership: &Membership, change: &P
 
 /// Waits until a node has the voting power `power`, and returns the height at which it took effect; `None` on
 /// timeout.
-async fn wait_for_power(network: &Network, node: &str, power: u64, timeout: Ms) -> Option<u64> {
+async fn wait_for_power(network: &Network, node: &NodeName, power: u64, timeout: Ms) -> Option<u64> {
     let node = node.to_owned();
     network
         .engine

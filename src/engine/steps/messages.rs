@@ -5,13 +5,13 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
-use trialnet_logs::crash::explain_output;
 use trialnet_backend::unsupported;
 use trialnet_chain::{ChainError, HOME, parse_messages};
-use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_files::text;
+use trialnet_logs::crash::explain_output;
+use trialnet_model::error::{BoxError, Context as _, InfraCode, InfraError};
 use trialnet_model::plan::command::Exit;
-use trialnet_model::{Messages, Node};
+use trialnet_model::{Messages, Node, NodeName, StepId};
 use trialnet_template::Variables;
 
 use super::revisions::Revisions;
@@ -33,8 +33,8 @@ impl MessageEncoder {
     pub(super) async fn encode(
         &self,
         network: &Network,
-        id: &str,
-        node: &str,
+        id: &StepId,
+        node: &NodeName,
         from: Option<&str>,
         template: &Value,
     ) -> Result<String, InfraError> {

@@ -11,7 +11,7 @@ use trialnet_model::plan::command::CommandLine;
 use trialnet_model::record::reading::{MetricSelector, Predicate, Reading, compile_regex, parse_number, text_of};
 use trialnet_model::record::{Record, RpcFailure};
 use trialnet_model::series::{Counter, MEASUREMENT_INTERVAL, Series, Statistic};
-use trialnet_model::{Action, Condition, Expect, Ms, NodeName, abbreviate};
+use trialnet_model::{Action, Condition, Expect, Ms, NodeName, StepId, abbreviate};
 use trialnet_rpc::prometheus::{read_metric, read_series};
 use trialnet_rpc::{Client, Connection, MAX_BODY, RpcError};
 use trialnet_tasks::join_all;
@@ -125,7 +125,7 @@ fn with_request_as_sent(mut condition: Condition, variables: &Variables) -> Cond
 }
 
 /// Records the values of one node for a condition that [`render_condition`] has returned.
-async fn read_node(network: &Network, step: usize, node: &str, condition: &Condition, variables: &Variables) {
+async fn read_node(network: &Network, step: usize, node: &NodeName, condition: &Condition, variables: &Variables) {
     let source = match condition {
         Condition::Response(query, test) => ValueSource::of_request(query, test),
         Condition::Series(tested) => match (&tested.series, tested.statistic) {
@@ -158,10 +158,10 @@ impl ValueSource {
 }
 
 /// Returns the ID under which later templates read the value that the step with this index has read last.
-fn kept_id(network: &Network, step: usize) -> Option<&str> {
+fn kept_id(network: &Network, step: usize) -> Option<&StepId> {
     let step = network.plan.step_at(step)?;
     let keeps_value = matches!(&step.action, Action::Expect(expect) if expect.keeps_value());
-    step.id.as_deref().filter(|_| keeps_value)
+    if keeps_value { step.id.as_ref() } else { None }
 }
 
 /// Records the value that an expectation has kept, if any.
@@ -173,7 +173,7 @@ pub(super) fn record_kept_value(network: &Network, step: usize) {
     }
 }
 
-async fn poll_node(network: &Network, step: usize, node: &str, source: &ValueSource, variables: &Variables) {
+async fn poll_node(network: &Network, step: usize, node: &NodeName, source: &ValueSource, variables: &Variables) {
     let connection = network.connection(node);
     let mut may_refuse = network
         .plan
@@ -246,7 +246,7 @@ async fn poll_service(
     }
 }
 
-async fn is_in_sync(network: &Network, node: &str) -> bool {
+async fn is_in_sync(network: &Network, node: &NodeName) -> bool {
     let node = node.to_owned();
     network.engine.query(move |judge| judge.view().is_in_sync(&node)).await
 }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::FaultState;
 use trialnet_model::sync::lock;
-use trialnet_model::{Action, Fault, Repeat, Step};
+use trialnet_model::{Action, Fault, Repeat, Step, StepId};
 
 use super::chaos::wait_for_injection;
 use super::leader::resolve_targets;
@@ -23,14 +23,14 @@ struct Series {
     /// Cancelled when the fault is healed, which prevents further occurrences.
     healed: CancellationToken,
     /// The ID of the fault's latest occurrence. The task that injects the repetitions holds this lock until it ends.
-    last: Arc<tokio::sync::Mutex<String>>,
+    last: Arc<tokio::sync::Mutex<StepId>>,
 }
 
 /// Injects the later occurrences of repeated faults until they are healed.
 pub(super) struct RepeatedFaults {
     validators: Arc<ValidatorSet>,
     /// The repeated faults, by the ID of the first occurrence.
-    series: Mutex<BTreeMap<String, Series>>,
+    series: Mutex<BTreeMap<StepId, Series>>,
 }
 
 impl RepeatedFaults {
@@ -76,7 +76,7 @@ impl RepeatedFaults {
         &self,
         network: &Network,
         fault: &Fault,
-        last: &mut String,
+        last: &mut StepId,
         healed: &CancellationToken,
     ) -> bool {
         let previous = last.clone();
@@ -114,7 +114,7 @@ impl RepeatedFaults {
     }
 
     /// Heals these faults. For a repeated fault, cancels the remaining occurrences and heals the current one.
-    pub(super) async fn heal(&self, network: &Network, ids: &[String]) -> Result<(), FaultError> {
+    pub(super) async fn heal(&self, network: &Network, ids: &[StepId]) -> Result<(), FaultError> {
         let mut active = Vec::new();
         for id in ids {
             let series = lock(&self.series).remove(id);

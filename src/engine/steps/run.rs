@@ -8,10 +8,10 @@ use std::sync::Arc;
 use trialnet_logs::crash::explain_output;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::command::{Exec, ExecOutput, Exit, Place, Run, format_command};
-use trialnet_secrets::write_masked;
 use trialnet_model::record::reading::{Predicate, Reading};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{NodeName, Step, Window};
+use trialnet_secrets::write_masked;
 use trialnet_template::TemplateError;
 
 use super::attempts::record_attempts;
@@ -153,7 +153,10 @@ impl Commands {
         let is_match = output.exit == Exit::Code(run.exit_code.into());
         let mut observed = format!("the command {}", output.exit.describe(run.timeout));
         if run.optional && !is_match {
-            return Ok((Reading::Value(run.exit_code.into()), observed + &explain_output(&output)));
+            return Ok((
+                Reading::Value(run.exit_code.into()),
+                observed + &explain_output(&output),
+            ));
         }
         if is_match == (run.window == Window::Never) {
             observed += &explain_output(&output);

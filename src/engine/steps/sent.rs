@@ -17,7 +17,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::plan::sent::SentStep;
 use trialnet_model::record::{FaultState, Record};
 use trialnet_model::verdict::StepReport;
-use trialnet_model::{Action, Plan, Step};
+use trialnet_model::{Action, Plan, Step, StepId};
 use trialnet_observer::clock::Clock;
 use trialnet_observer::poll_membership;
 use trialnet_tasks as tasks;
@@ -88,7 +88,7 @@ impl SentSteps {
             Request::Heal(fault, reply) => {
                 let runner = self.runner.clone();
                 self.tasks
-                    .spawn(async move { drop(reply.send(heal_manually(&runner, fault).await)) });
+                    .spawn(async move { drop(reply.send(heal_manually(&runner, fault.into()).await)) });
             }
         }
     }
@@ -219,7 +219,7 @@ async fn run_or_join(runner: &StepRunner, step: &Step) -> Result<(), Abort> {
     runner.join(step, id, *within, waiting).await
 }
 
-async fn heal_manually(runner: &StepRunner, id: String) -> Result<(), InfraError> {
+async fn heal_manually(runner: &StepRunner, id: StepId) -> Result<(), InfraError> {
     let network = &runner.network;
     let mut all = network.faults.list_active().into_iter();
     let Some(active) = all.find(|active| active.fault.id == id) else {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
-use trialnet_logs::crash::explain_output;
 use trialnet_backend::ProcessOp;
 use trialnet_chain::definition::service::render_service;
+use trialnet_logs::crash::explain_output;
 use trialnet_model::NodeName;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
@@ -65,7 +65,7 @@ impl Services {
     }
 
     /// Runs the `setup` commands of the service `name`, unless the run that saved the network's state has done so.
-    pub(super) async fn run_setup(&self, network: &Network, name: &str) -> Result<(), InfraError> {
+    pub(super) async fn run_setup(&self, network: &Network, name: &NodeName) -> Result<(), InfraError> {
         let Some(setup) = network.plan.service(name).and_then(|service| service.setup.as_ref()) else {
             return Ok(());
         };

@@ -1,9 +1,9 @@
 //! Saves and restores snapshots of the data of nodes that are down.
 
-use trialnet_model::Snapshot;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_model::record::NodeEvent;
+use trialnet_model::{NodeName, Snapshot};
 use trialnet_tasks::try_join_all;
 
 use super::failure::StepFailure;
@@ -25,7 +25,7 @@ pub(super) async fn snapshot(network: &Network, step: &Snapshot) -> Result<(), S
 }
 
 /// Saves a snapshot of a node's data, replacing any older one of the same name.
-pub(super) async fn save_snapshot(network: &Network, node: &str, name: &str) -> Result<(), InfraError> {
+pub(super) async fn save_snapshot(network: &Network, node: &NodeName, name: &str) -> Result<(), InfraError> {
     let name = name.to_owned();
     network.ops.volumes()?.copy(node, &SnapshotOp::Save { name }).await
 }
@@ -33,7 +33,7 @@ pub(super) async fn save_snapshot(network: &Network, node: &str, name: &str) -> 
 /// Restores a snapshot of a node's data. With `keep_signing_state`, verifies that the signing state is unchanged.
 pub(super) async fn restore_snapshot(
     network: &Network,
-    node: &str,
+    node: &NodeName,
     name: &str,
     keep_signing_state: bool,
 ) -> Result<(), InfraError> {

@@ -9,7 +9,7 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::quorum::effects;
 use trialnet_model::record::{BalancesResult, Record, StepState, TxEvent};
-use trialnet_model::{Action, Call, Condition, Expect, Messages, NodeName, Plan, Step, Tx, TxBody};
+use trialnet_model::{Action, Call, Condition, Expect, Messages, NodeName, Plan, Step, StepId, Tx, TxBody};
 use trialnet_rpc::{RefusalKind, Rpc, RpcError};
 use trialnet_tasks::join_all;
 use trialnet_template::Templates;
@@ -177,7 +177,7 @@ impl Transactions {
         let signer = tx
             .from
             .as_ref()
-            .map_or_else(|| tx.id.clone(), |from| signer_name(&network.plan, from));
+            .map_or_else(|| tx.id.to_string(), |from| signer_name(&network.plan, from));
         let transactions = network.chain.capabilities().transactions;
         let transactions = transactions.ok_or_else(|| unsupported("sign this transaction"))?;
         let signed = transactions.sign_request(&network.plan, &signer, request, rpc);
@@ -258,7 +258,7 @@ pub(super) async fn wait_for_read_results(
     Ok(())
 }
 
-async fn wait_for_success(network: &Network, id: &str) -> Result<(), StepFailure> {
+async fn wait_for_success(network: &Network, id: &StepId) -> Result<(), StepFailure> {
     let expected = format!("transaction \"{id}\" succeeds, so that this step can read its result");
     let within = network.plan.timeouts.start;
     let Ok(result) = poll_until(within, || async { network.results.get(id).ok_or(()) }).await else {

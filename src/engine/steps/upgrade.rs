@@ -12,7 +12,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::plan::upgrade::{Batch, Gate, OnFailure, Upgrade};
 use trialnet_model::record::{Record, UpgradeState};
 use trialnet_model::sync::lock;
-use trialnet_model::{Fault, Ms, NodeName, Version};
+use trialnet_model::{Fault, Ms, NodeName, StepId, Version};
 use trialnet_tasks::join_all;
 
 use self::replace::restart_batch;
@@ -32,7 +32,7 @@ const EXIT_RECORD_TIMEOUT: Ms = Ms(2000);
 #[derive(Clone, Debug)]
 struct NodeUpgrade {
     /// The ID of the upgrade step.
-    id: String,
+    id: StepId,
     node: NodeName,
     from: String,
     to: String,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use trialnet_model::NodeName;
 use trialnet_model::error::InfraError;
 use trialnet_model::sync::lock;
 
@@ -100,7 +101,7 @@ fn measure_periodically(watch: &Weak<DiskWatch>) {
 /// Searches the output of a process for ENOSPC, while its file system has little room.
 pub struct NoSpaceSearch {
     watch: Arc<DiskWatch>,
-    node: String,
+    node: NodeName,
     /// The end of the output so far, which may be the beginning of the message.
     tail: Vec<u8>,
 }
@@ -108,7 +109,7 @@ pub struct NoSpaceSearch {
 impl NoSpaceSearch {
     /// Starts a search in the output of `node`.
     #[must_use]
-    pub fn new(watch: Arc<DiskWatch>, node: &str) -> Self {
+    pub fn new(watch: Arc<DiskWatch>, node: &NodeName) -> Self {
         Self {
             watch,
             node: node.to_owned(),
@@ -159,7 +160,7 @@ mod tests {
             };
             watch.on_capacity(capacity, now);
         }
-        let mut search = NoSpaceSearch::new(watch, "a");
+        let mut search = NoSpaceSearch::new(watch, &"a".into());
         for text in output {
             search.feed(text.as_bytes(), now + Duration::from_secs(delay));
         }

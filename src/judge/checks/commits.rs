@@ -14,7 +14,7 @@ use trialnet_model::duration::format_duration;
 use trialnet_model::quorum::ConsensusModel;
 use trialnet_model::record::Record;
 use trialnet_model::record::tx::UncommittedTx;
-use trialnet_model::{Action, Condition, Invariant, Load, Ms, Step, abbreviate};
+use trialnet_model::{Action, Condition, Invariant, Load, Ms, Step, StepId, abbreviate};
 
 use self::waits::Waits;
 use crate::check::{Check, CheckId};
@@ -53,7 +53,7 @@ pub enum Debt {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Commits {
     /// The quorum height when each load last reported its totals, by ID.
-    load_heights: BTreeMap<String, u64>,
+    load_heights: BTreeMap<StepId, u64>,
     waits: Waits,
     /// The debts that the closing audit has found neither paid nor overdue.
     obligations: Vec<(Subject, Obligation)>,
@@ -88,7 +88,7 @@ impl Check for Commits {
 
 impl Commits {
     /// Returns whether the chain owes a commit of `tx`, which the step `id` has sent.
-    pub(crate) fn classify(&self, view: &View, id: &str, tx: &UncommittedTx) -> Debt {
+    pub(crate) fn classify(&self, view: &View, id: &StepId, tx: &UncommittedTx) -> Debt {
         let plan = view.run.plan();
         if plan.steps.iter().any(|step| expects_tx(step, id)) {
             return Debt::Expected;
@@ -100,7 +100,7 @@ impl Commits {
         // Behind a Service, any node may have accepted it.
         let mut senders = plan.steps.iter().map(|step| &step.action);
         let is_anywhere =
-            senders.any(|step| matches!(step, Action::Load(load) if load.id == id && load.service.is_some()));
+            senders.any(|step| matches!(step, Action::Load(load) if load.id == *id && load.service.is_some()));
         let holders = match is_anywhere {
             true => view.nodes.ids_of(&Vec::from_iter(plan.target_names().cloned())),
             false => view.nodes.ids_of(std::slice::from_ref(&tx.node)),
@@ -128,7 +128,7 @@ impl Commits {
         for step in &plan.steps {
             // Another step's load accounts for a loss only if it has lost transactions of its own.
             if let Action::Load(load) = &step.action
-                && (load.id == id || view.steps[step.index].load().has_unfound_txs())
+                && (load.id == *id || view.steps[step.index].load().has_unfound_txs())
                 && self.was_overloaded(view, step, load, tx)
             {
                 return Debt::Overload;
@@ -170,7 +170,7 @@ impl Commits {
         false
     }
 
-    fn judge_debts(&mut self, view: &View, id: &str, txs: &[UncommittedTx], ledger: &mut Ledger) {
+    fn judge_debts(&mut self, view: &View, id: &StepId, txs: &[UncommittedTx], ledger: &mut Ledger) {
         let Some(step) = find_sender(view, id) else { return };
         let mut by_debt: BTreeMap<Debt, Vec<&UncommittedTx>> = BTreeMap::new();
         for tx in txs {
@@ -208,15 +208,15 @@ impl Commits {
 }
 
 /// Returns the `tx` or `load` step with this ID.
-fn find_sender<'a>(view: &'a View, id: &str) -> Option<&'a Step> {
+fn find_sender<'a>(view: &'a View, id: &StepId) -> Option<&'a Step> {
     view.run.plan().steps.iter().find(|step| match &step.action {
-        Action::Tx(tx) => tx.id == id,
-        Action::Load(load) => load.id == id,
+        Action::Tx(tx) => tx.id == *id,
+        Action::Load(load) => load.id == *id,
         _ => false,
     })
 }
 
-fn expects_tx(step: &Step, id: &str) -> bool {
+fn expects_tx(step: &Step, id: &StepId) -> bool {
     matches!(&step.action, Action::Expect(expect) if matches!(&expect.condition, Condition::Tx { of } if of == id))
 }
 
@@ -258,7 +258,7 @@ fn overlaps_wait(view: &View, tracked: &FaultTrack, tx: &UncommittedTx, due_heig
 }
 
 /// Says how many of the transactions of `step` were not committed.
-fn describe_share(view: &View, step: &Step, id: &str, txs: &[&UncommittedTx]) -> String {
+fn describe_share(view: &View, step: &Step, id: &StepId, txs: &[&UncommittedTx]) -> String {
     if matches!(step.action, Action::Tx(_)) {
         return format!("transaction \"{id}\" was not committed");
     }

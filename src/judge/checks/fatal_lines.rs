@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use trialnet_logs::crash::FATAL_LINE_LABEL;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::assertions;
-use trialnet_logs::crash::FATAL_LINE_LABEL;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Class;
 use trialnet_model::{Capability, Condition, Invariant, LogPattern, Ms, Window};

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::codes::FindingCode;
 use trialnet_logs::crash;
+use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::{Capability, Invariant, Ms};
 

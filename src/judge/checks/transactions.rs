@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
-use trialnet_model::{Action, Condition};
+use trialnet_model::{Action, Condition, StepId};
 
 use crate::check::{Check, CheckId};
 use crate::draft::DraftFinding;
@@ -17,7 +17,7 @@ use crate::view::nodes::NodeId;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transactions {
     /// The transactions of `tx` steps that a node has confirmed in the closing audit, as (step ID, node).
-    audited: BTreeSet<(String, NodeId)>,
+    audited: BTreeSet<(StepId, NodeId)>,
     /// The nodes that have confirmed any commit in the audit.
     confirming: BTreeSet<NodeId>,
     /// The number of commits that were looked up again and found.
@@ -129,7 +129,7 @@ impl Transactions {
     }
 }
 
-fn unanswered_draft(view: &View, id: &str, node: NodeId, count: u64) -> DraftFinding {
+fn unanswered_draft(view: &View, id: &StepId, node: NodeId, count: u64) -> DraftFinding {
     let expected = format!("a second lookup of each committed transaction of \"{id}\"");
     let observed = format!("the node did not answer {count} of the lookups, or a restart has emptied its index");
     DraftFinding::not_evaluated(view, expected, observed).on_node(node)
@@ -137,7 +137,7 @@ fn unanswered_draft(view: &View, id: &str, node: NodeId, count: u64) -> DraftFin
 
 /// Returns the finding for the `tx` step `id` if its transaction failed in its block, unless an `expect.tx` step will
 /// report that.
-fn find_failure(view: &View, id: &str) -> Option<DraftFinding> {
+fn find_failure(view: &View, id: &StepId) -> Option<DraftFinding> {
     let tx = view.txs.by_id().get(id)?;
     let observed = tx.failure()?;
     let condition = Condition::Tx { of: id.to_owned() };
@@ -151,7 +151,7 @@ fn find_failure(view: &View, id: &str) -> Option<DraftFinding> {
     }
     let step = steps
         .iter()
-        .position(|step| matches!(&step.action, Action::Tx(tx) if tx.id == id))?;
+        .position(|step| matches!(&step.action, Action::Tx(tx) if tx.id == *id))?;
     let expected = format!("transaction \"{id}\" succeeds");
     Some(DraftFinding::new(FindingCode::ExpectTx, view.run.now(), expected, observed).in_step(step))
 }

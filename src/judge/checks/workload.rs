@@ -6,7 +6,7 @@ use trialnet_model::verdict::MandatoryCheck;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::record::workload::{BalanceChange, Execution, Operation, Submission, WorkloadEvent};
-use trialnet_model::{NodeName, count};
+use trialnet_model::{NodeName, StepId, count};
 
 use crate::check::{Check, CheckId};
 use crate::draft::DraftFinding;
@@ -19,7 +19,7 @@ const WORKLOAD: CheckId = CheckId::Mandatory(MandatoryCheck::Workload);
 
 /// The history of each checked load, by ID.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Workloads(BTreeMap<String, History>);
+pub(super) struct Workloads(BTreeMap<StepId, History>);
 
 #[derive(Clone, Debug, Default)]
 struct History {

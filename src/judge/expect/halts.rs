@@ -3,7 +3,7 @@
 use trialnet_model::codes::FindingCode;
 use trialnet_model::duration::format_duration;
 use trialnet_model::record::Record;
-use trialnet_model::{Condition, FaultDuration, Ms, Window};
+use trialnet_model::{Condition, FaultDuration, Ms, StepId, Window};
 
 use crate::draft::DraftFinding;
 use crate::draft::Symptom;
@@ -22,13 +22,13 @@ use crate::view::quorum::HaltBaseline;
 /// No node may gain a block for the required time. The first block time after the fault was verified is a grace period.
 #[derive(Clone, Debug)]
 pub(super) struct HaltRule {
-    of: String,
+    of: StepId,
     began: Ms,
     time: Ms,
 }
 
 impl HaltRule {
-    pub(super) fn new(view: &View, of: &str, began: Ms, window: Window) -> Self {
+    pub(super) fn new(view: &View, of: &StepId, began: Ms, window: Window) -> Self {
         Self {
             of: of.to_owned(),
             began,
@@ -117,13 +117,13 @@ impl Rule for HaltRule {
 /// All targets must catch up after the revert is verified; for a repeated fault, after its last repetition.
 #[derive(Clone, Debug)]
 pub(super) struct RecoveryRule {
-    of: String,
+    of: StepId,
     began: Ms,
     timeout: Ms,
 }
 
 impl RecoveryRule {
-    pub(super) fn new(of: &str, began: Ms, window: Window) -> Self {
+    pub(super) fn new(of: &StepId, began: Ms, window: Window) -> Self {
         Self {
             of: of.to_owned(),
             began,

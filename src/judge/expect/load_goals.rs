@@ -1,9 +1,9 @@
 //! The goals that measure the throughput or the latency of a load while it runs.
 
-use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{Latencies, Limit, LoadGoal, format_rate};
+use trialnet_model::{Ms, StepId};
 
 use crate::draft::{DraftFinding, Symptom};
 use crate::excuses::starvation::Starvation;
@@ -16,7 +16,7 @@ use crate::view::load::read_timeout;
 
 #[derive(Clone, Debug)]
 pub(super) struct LoadRule {
-    of: String,
+    of: StepId,
     goal: LoadGoal,
     /// The period that is measured.
     from: Ms,
@@ -30,7 +30,7 @@ pub(super) struct LoadRule {
 
 impl LoadRule {
     /// Returns the rule that measures the load for `time`.
-    pub(super) fn new(of: &str, goal: LoadGoal, began: Ms, time: Ms) -> Self {
+    pub(super) fn new(of: &StepId, goal: LoadGoal, began: Ms, time: Ms) -> Self {
         Self {
             of: of.to_owned(),
             goal,
@@ -43,7 +43,7 @@ impl LoadRule {
     }
 
     /// Returns the rule that waits for the shortest measurable period in which the load meets the goal.
-    pub(super) fn within(view: &View, of: &str, goal: LoadGoal, began: Ms, timeout: Ms) -> Self {
+    pub(super) fn within(view: &View, of: &StepId, goal: LoadGoal, began: Ms, timeout: Ms) -> Self {
         Self {
             timeout: Some(timeout),
             ..Self::new(

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Query;
 use trialnet_model::record::reading::{Predicate, text_of};
-use trialnet_model::{Bounds, Condition, Ms};
+use trialnet_model::{Bounds, Condition, Ms, NodeName};
 
 use crate::expect::window::Observation;
 use crate::text::join_list;
@@ -54,7 +54,7 @@ enum Test<'a> {
     IsVersion(&'a Predicate),
     /// The validator set has this number of members (`None` for any number), and the named validators have these
     /// powers.
-    HasValidators(Option<Bounds>, &'a BTreeMap<String, u64>),
+    HasValidators(Option<Bounds>, &'a BTreeMap<NodeName, u64>),
 }
 
 const HEIGHT: Metric = Metric {
@@ -242,7 +242,7 @@ impl Metric {
     }
 }
 
-fn describe_powers(powers: &BTreeMap<String, u64>) -> impl Iterator<Item = String> {
+fn describe_powers(powers: &BTreeMap<impl std::fmt::Display, u64>) -> impl Iterator<Item = String> {
     powers.iter().map(|(name, power)| format!("{name}={power}"))
 }
 

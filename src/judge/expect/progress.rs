@@ -2,7 +2,7 @@
 
 use trialnet_model::duration::format_duration;
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::{Ms, quorum};
+use trialnet_model::{Ms, StepId, quorum};
 
 use crate::text::join_list;
 use crate::view::View;
@@ -80,7 +80,7 @@ fn describe_scoped_progress(view: &View, scope: &FaultScope) -> String {
 }
 
 /// Returns the last verified repetition of the fault with this `id`.
-fn find_last_repetition(view: &View, id: &str) -> Option<FaultId> {
+fn find_last_repetition(view: &View, id: &StepId) -> Option<FaultId> {
     let last = view
         .faults
         .repetitions(id)

@@ -7,7 +7,7 @@ use trialnet_model::bounds::is_within;
 use trialnet_model::record::reading::{Increase, Predicate, Reading, text_of};
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic, Statistics, to_f64};
-use trialnet_model::{Condition, Expect, Ms, Window, abbreviate};
+use trialnet_model::{Condition, Expect, Ms, NodeName, Window, abbreviate};
 
 use crate::condition_state::ConditionState;
 use crate::expect::window::Observation;
@@ -189,7 +189,7 @@ impl Readings {
 
     /// Describes the readings of `nodes`. Nodes with the same reading are listed together.
     pub(super) fn describe_nodes(&self, view: &View, condition: &Condition, nodes: &[NodeId]) -> String {
-        let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut groups: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
         for &node in nodes {
             let names = groups.entry(self.describe(condition, Some(node))).or_default();
             names.push(view.nodes[node].name().clone());

@@ -11,21 +11,18 @@ use crate::view::View;
 
 /// Returns the ID or the name of `step`, or else describes it briefly.
 pub(crate) fn step_title(step: &Step) -> String {
-    if let Some(title) = step.id.as_ref().or(step.name.as_ref()) {
-        return title.clone();
+    if let Some(title) = step.id.as_deref().or(step.name.as_deref()) {
+        return title.to_owned();
     }
     if let Some(change) = &step.change {
         return change.change.to_string();
     }
 
-    fn list(names: &[String]) -> String {
-        join_list(names.iter().cloned())
-    }
     match &step.action {
         Action::Resource(check) => format!("expect {check}"),
         Action::Fault(fault) => fault.keyword().to_owned(),
-        Action::Start { nodes } => format!("start {}", list(nodes)),
-        Action::Heal { faults } => format!("heal {}", list(faults)),
+        Action::Start { nodes } => format!("start {}", join_list(nodes)),
+        Action::Heal { faults } => format!("heal {}", join_list(faults)),
         Action::Remote(remote) => format!("{} in {}", remote.keyword, remote.network),
         Action::Wait(time) => format!("wait {time}"),
         Action::Load(load) => format!("load of {}", load.describe_rate()),
@@ -36,10 +33,10 @@ pub(crate) fn step_title(step: &Step) -> String {
             let name = if *drain { "drain" } else { "eviction" };
             format!("{name} of {} is blocked", nodes.join(", "))
         }
-        Action::CorruptFiles(corrupt) => format!("corrupt {} of {}", corrupt.file, list(&corrupt.nodes)),
+        Action::CorruptFiles(corrupt) => format!("corrupt {} of {}", corrupt.file, join_list(&corrupt.nodes)),
         Action::Snapshot(Snapshot { id, nodes, restore, .. }) => {
             let name = if *restore { "restore snapshot" } else { "snapshot" };
-            format!("{name} {id} of {}", list(nodes))
+            format!("{name} {id} of {}", join_list(nodes))
         }
         Action::Mine { node, .. } => format!("mine on {node}"),
         Action::ApiOutage(time) => format!("API server outage for {time}"),

@@ -1,9 +1,9 @@
 //! The goals that cover all transactions of a load, including those that are committed after its end.
 
-use trialnet_model::Ms;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{LoadGoal, Threshold};
+use trialnet_model::{Ms, StepId};
 
 use crate::draft::Symptom;
 use crate::expect::define::define_goal;
@@ -20,7 +20,7 @@ const INTERVAL: Ms = Ms(200);
 
 #[derive(Clone, Debug)]
 pub(super) struct WholeLoadRule {
-    of: String,
+    of: StepId,
     goal: LoadGoal,
     began: Ms,
     /// For the committed share: how long the transactions may take after the load has ended and the step has begun.
@@ -32,7 +32,7 @@ pub(super) struct WholeLoadRule {
 }
 
 impl WholeLoadRule {
-    pub(super) fn new(of: &str, goal: LoadGoal, began: Ms, patience: Ms) -> Self {
+    pub(super) fn new(of: &StepId, goal: LoadGoal, began: Ms, patience: Ms) -> Self {
         Self {
             of: of.to_owned(),
             goal,

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::codes::{Dependency, FindingCode};
 use trialnet_model::record::{Record, Sample};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Invariant, Ms, Window};
+use trialnet_model::{Invariant, Ms, StepId, Window};
 
 use crate::condition_state::ConditionState;
 use crate::draft::{DraftFinding, Symptom};
@@ -306,7 +306,7 @@ impl<S: Source> Evaluator<S> {
 
     /// Decides an expectation that had to be met during the fault `id`, which has ended. The expectation fails if the
     /// chain stalled, and is unchecked otherwise.
-    fn decide_after_fault(&self, view: &View, id: &str) -> Decision {
+    fn decide_after_fault(&self, view: &View, id: &StepId) -> Decision {
         let (code, condition) = self.source.define();
         let when = format!("while \"{id}\" is active");
         if code.dependency() == Dependency::Blocks

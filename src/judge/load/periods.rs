@@ -1,7 +1,7 @@
 //! Divides a load into periods around the faults, and sums each one up for the reports.
 
-use trialnet_model::Ms;
 use trialnet_model::record::load::LoadPeriod;
+use trialnet_model::{Ms, StepId};
 
 use crate::excuses::starvation::Starvation;
 use crate::load::LoadView;
@@ -13,7 +13,7 @@ use crate::view::series::seconds;
 struct FaultSpan<'a> {
     from: Ms,
     to: Ms,
-    id: &'a str,
+    id: &'a StepId,
 }
 
 impl<'a> LoadView<'a> {

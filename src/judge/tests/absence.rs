@@ -19,7 +19,7 @@ fn report_header(sim: &mut Sim, i: usize, height: u64, parent: u64) {
         ..Header::default()
     };
     sim.push(Record::Headers {
-        node: names(&[i]).concat(),
+        node: names(&[i]).concat().into(),
         sent: Ms(sim.at),
         headers: vec![header],
     });
@@ -73,7 +73,10 @@ fn a_node_hangs_only_once_it_answers_no_reads_either() {
 
 fn hold_sync(sim: &mut Sim, i: usize, is_held: bool) {
     let node = names(&[i]).concat();
-    sim.push(Record::SyncHold { node, is_held });
+    sim.push(Record::SyncHold {
+        node: node.into(),
+        is_held,
+    });
 }
 
 #[test]
@@ -135,7 +138,7 @@ fn missing_old_blocks_after_a_disk_fault_are_pruned_only_if_another_node_prunes(
         for node in names(pruning) {
             let (query, below) = (Query::Headers, 4);
             sim.push(Record::Pruned {
-                node,
+                node: node,
                 query,
                 below,
                 answer: PrunedAnswer::NotFound,

@@ -25,7 +25,7 @@ fn assertions_need_a_report_a_complete_log_and_no_failure() {
             log_line(&mut sim, 0, pattern, pattern);
         }
         let gaps = has_gap
-            .then(|| (names(&[1]).concat(), "truncated".to_owned()))
+            .then(|| (names(&[1]).remove(0), "truncated".to_owned()))
             .into_iter()
             .collect();
         sim.push(Record::LogsRead { step: None, gaps });

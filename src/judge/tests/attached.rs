@@ -21,7 +21,7 @@ fn attached_plan() -> (Plan, usize) {
 fn vote(sim: &mut Sim, i: usize, powers: &[u64]) {
     let names = ["A1", "B2", "C3", "D4", "E5"].map(str::to_owned);
     sim.push(Record::Validators {
-        node: format!("validator-{i}"),
+        node: format!("validator-{i}").into(),
         sent: Ms(sim.at),
         height: 1,
         powers: names.into_iter().zip(powers.iter().copied()).collect(),
@@ -81,7 +81,7 @@ fn a_chain_with_unknown_topology_may_halt_under_a_cut() {
         let mut sim = Sim::up(&plan);
         for node in names(&[0, 1, 2, 3]) {
             sim.push(Record::Peers {
-                node,
+                node: node,
                 sent: Ms(sim.at),
                 count: peers,
                 names: Vec::new(),
@@ -104,7 +104,7 @@ fn a_node_that_is_not_started_is_not_a_missing_peer() {
     let mut sim = Sim::up(&plan);
     for node in names(&[0, 1, 2]) {
         sim.push(Record::Peers {
-            node,
+            node: node,
             sent: Ms(sim.at),
             count: 2,
             names: Vec::new(),
@@ -123,7 +123,7 @@ fn a_chain_must_progress_once_its_nodes_report_a_full_mesh() {
     sim.live = false;
     for node in names(&[0, 1, 2, 3]) {
         sim.push(Record::Peers {
-            node,
+            node: node,
             sent: Ms(sim.at),
             count: 3,
             names: Vec::new(),

@@ -55,7 +55,7 @@ fn missing_evidence_quotes_the_invalid_response() {
     sim.states = false;
     sim.ready();
     sim.push(Record::InvalidResponse {
-        node: "validator-2".to_owned(),
+        node: "validator-2".into(),
         query: Query::AppState,
         detail: "HTTP 404".to_owned(),
     });
@@ -83,7 +83,7 @@ fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
         let mut sim = Sim::up(&plan(4));
         let (node, sent) = ("validator-2".to_owned(), Ms(sim.at));
         sim.push(Record::InvalidResponse {
-            node: node.clone(),
+            node: node.clone().into(),
             query,
             detail: "HTTP 404".to_owned(),
         });
@@ -91,16 +91,24 @@ fn an_invalid_response_is_quoted_only_until_a_valid_one_follows() {
         match query {
             Query::Headers | Query::AppState => sim.run(BLOCK),
             Query::Peers => sim.push(Record::Peers {
-                node,
+                node: node.into(),
                 sent,
                 count: 3,
                 names: Vec::new(),
             }),
-            Query::Round => sim.push(Record::Round { node, sent, round: 0 }),
+            Query::Round => sim.push(Record::Round {
+                node: node.into(),
+                sent,
+                round: 0,
+            }),
             Query::Validators => {
-                let powers = names(&[0, 1, 2, 3]).into_iter().zip([10; 4]).collect();
+                let powers = names(&[0, 1, 2, 3])
+                    .into_iter()
+                    .map(String::from)
+                    .zip([10; 4])
+                    .collect();
                 sim.push(Record::Validators {
-                    node,
+                    node: node.into(),
                     sent,
                     height: 1,
                     powers,

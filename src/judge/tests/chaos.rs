@@ -85,9 +85,9 @@ fn only_recovered_nodes_free_the_budget() {
     let plan = chaos_plan(&[1, 1, 2]);
     let mut sim = Sim::up(&plan);
     sim.run(1000);
-    assert_eq!(sim.judge.view().budget_conflict("chaos-1"), None);
+    assert_eq!(sim.judge.view().budget_conflict(&"chaos-1".into()), None);
     sim.inject_chaos("chaos-1", 1);
-    let why = |sim: &Sim, id: &str| sim.judge.view().budget_conflict(id).unwrap();
+    let why = |sim: &Sim, id: &str| sim.judge.view().budget_conflict(&id.into()).unwrap();
     assert_eq!(why(&sim, "chaos-2"), "kill chaos-1 is still active on validator-1");
     assert!(why(&sim, "chaos-3").contains("20 of 40"));
     sim.run(1000);
@@ -95,8 +95,8 @@ fn only_recovered_nodes_free_the_budget() {
     assert!(why(&sim, "chaos-2").contains("validator-1 has not caught up"));
     assert!(why(&sim, "chaos-3").contains("could halt"));
     sim.run(2000);
-    assert_eq!(sim.judge.view().budget_conflict("chaos-2"), None);
-    assert_eq!(sim.judge.view().budget_conflict("chaos-3"), None);
+    assert_eq!(sim.judge.view().budget_conflict(&"chaos-2".into()), None);
+    assert_eq!(sim.judge.view().budget_conflict(&"chaos-3".into()), None);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_step_fault_counts_against_the_budget() {
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.kill(step, 2);
-    assert!(sim.judge.view().budget_conflict("chaos-1").is_some());
+    assert!(sim.judge.view().budget_conflict(&"chaos-1".into()).is_some());
 }
 
 #[test]
@@ -118,9 +118,9 @@ fn the_node_limit_applies_even_if_halts_are_allowed() {
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.inject_chaos("chaos-1", 1);
-    assert_eq!(sim.judge.view().budget_conflict("chaos-2"), None);
+    assert_eq!(sim.judge.view().budget_conflict(&"chaos-2".into()), None);
     sim.inject_chaos("chaos-2", 2);
-    let why = sim.judge.view().budget_conflict("chaos-3").unwrap();
+    let why = sim.judge.view().budget_conflict(&"chaos-3".into()).unwrap();
     assert!(
         why.contains("3 nodes would be targeted at once, more than the limit of 2"),
         "{why}"

@@ -126,7 +126,7 @@ fn conflicts_beyond_those_that_are_kept_are_counted() {
 fn a_parent_mismatch_is_reported_at_once_if_the_parent_is_confirmed() {
     let mut sim = Sim::up(&plan(4));
     sim.push(Record::Headers {
-        node: "validator-1".to_owned(),
+        node: "validator-1".into(),
         sent: Ms(sim.at),
         headers: vec![Header {
             height: 2,
@@ -205,7 +205,11 @@ fn two_nodes_are_enough_to_compare() {
             has_evidence: false,
         };
         let (sent, headers) = (Ms(sim.at), vec![header]);
-        sim.push(Record::Headers { node, sent, headers });
+        sim.push(Record::Headers {
+            node: node,
+            sent,
+            headers,
+        });
     }
     sim.run(1000);
     assert_passed(&sim.finish());

@@ -180,7 +180,7 @@ fn growth_after_a_timed_fault_does_not_fail_the_halt() {
     ] {
         let mut plan = plan(4);
         let pause = plan.with_fault("f", sample::PAUSE, &[2, 3], FaultDuration::For(Ms(2000)));
-        let halt = plan.with_expect(Condition::Halt { of: "f".to_owned() }, None, Window::For(Ms(4000)));
+        let halt = plan.with_expect(Condition::Halt { of: "f".into() }, None, Window::For(Ms(4000)));
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(pause);
@@ -208,8 +208,8 @@ fn a_validator_change_halts_the_chain_until_a_start_step() {
     let start = Action::Start { nodes: names(&[4]) };
     let tx = |body| {
         Action::Tx(Tx {
-            id: "tx".to_owned(),
-            node: "validator-0".to_owned(),
+            id: "tx".into(),
+            node: "validator-0".into(),
             body,
             fails: None,
             from: None,
@@ -219,7 +219,14 @@ fn a_validator_change_halts_the_chain_until_a_start_step() {
     for (action, late, expected) in [
         (start.clone(), false, "inconclusive"),
         (start, true, "inconclusive"),
-        (tx(TxBody::Power { validator, power: 0 }), false, "inconclusive"),
+        (
+            tx(TxBody::Power {
+                validator: validator.into(),
+                power: 0,
+            }),
+            false,
+            "inconclusive",
+        ),
         (tx(TxBody::Raw("key=1".to_owned())), false, "failed"),
         (Action::Wait(Ms(1)), false, "failed"),
     ] {
@@ -228,27 +235,27 @@ fn a_validator_change_halts_the_chain_until_a_start_step() {
         plan.network.nodes[4].start = Start::Manual;
         let slow = plan.with_delay("slow", 300);
         let change = PowerChange {
-            validator: "validator-4".to_owned(),
+            validator: "validator-4".into(),
             power: 30,
         };
         let grow = plan.step(
             Some("grow"),
             Action::Membership(Membership {
-                id: "grow".to_owned(),
+                id: "grow".into(),
                 by: ChangeMethod::Request,
                 changes: vec![change],
                 through: names(&[0]),
                 within: Ms::secs(10),
             }),
         );
-        let halt = plan.with_expect(Condition::Halt { of: "grow".to_owned() }, None, Window::For(Ms(4000)));
+        let halt = plan.with_expect(Condition::Halt { of: "grow".into() }, None, Window::For(Ms(4000)));
         let next = plan.step(None, action.clone());
         let mut sim = Sim::up(&plan);
         sim.inject(slow);
         sim.began(grow);
         sim.push(Record::Membership {
-            id: "grow".to_owned(),
-            node: "validator-4".to_owned(),
+            id: "grow".into(),
+            node: "validator-4".into(),
             power: 30,
             state: MembershipState::InForce { height: 2 },
         });

@@ -30,7 +30,7 @@ impl Sim {
             has_evidence: false,
         };
         self.push(Record::Headers {
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             sent: Ms(self.at),
             headers: vec![header],
         });
@@ -113,7 +113,7 @@ fn findings_are_reported_at_their_deadlines() {
         sim.findings.clear();
         assert_eq!(sim.tick_until_finding(), 1000 + limit + 1, "{code}");
         assert_eq!(sim.findings[0].code, code);
-        assert_eq!(sim.findings[0].node, node.map(|i| format!("validator-{i}")));
+        assert_eq!(sim.findings[0].node, node.map(|i| format!("validator-{i}").into()));
     }
 }
 
@@ -328,7 +328,7 @@ fn a_paused_receiver_excuses_a_short_load() {
         sim.began(load);
         sim.run(1000);
         sim.push(Record::Load {
-            id: "l".to_owned(),
+            id: "l".into(),
             counts: trialnet_model::record::load::LoadCounts {
                 sent: 49,
                 accepted: 49,

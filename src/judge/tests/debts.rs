@@ -10,7 +10,7 @@ use crate::Debt;
 fn accept(sim: &Sim) -> UncommittedTx {
     UncommittedTx {
         hash: "AB".to_owned(),
-        node: names(&[0]).concat(),
+        node: names(&[0]).concat().into(),
         accepted: Ms(sim.at),
         height: sim.tip,
         error: None,
@@ -20,9 +20,9 @@ fn accept(sim: &Sim) -> UncommittedTx {
 pub(super) fn tx_plan() -> Plan {
     let mut plan = plan(4);
     let tx = Tx {
-        id: "t".to_owned(),
+        id: "t".into(),
         body: TxBody::Raw("a=1".to_owned()),
-        node: names(&[0]).concat(),
+        node: names(&[0]).concat().into(),
         fails: None,
         from: None,
     };
@@ -32,13 +32,16 @@ pub(super) fn tx_plan() -> Plan {
 
 fn record_uncommitted(sim: &mut Sim, id: &str, tx: UncommittedTx) {
     let id = id.to_owned();
-    sim.push(Record::Uncommitted { id, txs: vec![tx] });
+    sim.push(Record::Uncommitted {
+        id: id.into(),
+        txs: vec![tx],
+    });
 }
 
 /// Records that the latest block holds a tracked transaction of the load, which has waited for this many blocks.
 fn record_wait(sim: &mut Sim, blocks: u64) {
     sim.push(Record::LoadTxResult {
-        id: "l".to_owned(),
+        id: "l".into(),
         height: sim.tip,
         accepted_height: sim.tip - blocks,
         succeeded: true,
@@ -56,7 +59,7 @@ fn a_transaction_is_overdue_after_ten_final_blocks_and_the_time_to_settle() {
         sim.finalized = finalized;
         let tx = accept(&sim);
         sim.run(time);
-        assert_eq!(sim.judge.debt("t", &tx), debt, "{time} {finalized:?}");
+        assert_eq!(sim.judge.debt(&"t".into(), &tx), debt, "{time} {finalized:?}");
     }
 }
 
@@ -95,11 +98,11 @@ fn only_a_timely_fault_on_the_accepting_node_waives_the_debt() {
         sim.kill(kill, target);
         sim.restart("k", target);
         sim.run(6000);
-        assert_eq!(sim.judge.debt("t", &tx), debt, "{target} {delay} {consensus:?}");
+        assert_eq!(sim.judge.debt(&"t".into(), &tx), debt, "{target} {delay} {consensus:?}");
 
         let later = accept(&sim);
         sim.run(6000);
-        assert_eq!(sim.judge.debt("t", &later), Debt::Overdue);
+        assert_eq!(sim.judge.debt(&"t".into(), &later), Debt::Overdue);
     }
 }
 
@@ -121,7 +124,7 @@ fn behind_a_service_a_fault_on_any_node_may_lose_a_transaction() {
         sim.kill(kill, 1);
         sim.restart("k", 1);
         sim.run(6000);
-        assert_eq!(sim.judge.debt("l", &tx), debt, "{service:?}");
+        assert_eq!(sim.judge.debt(&"l".into(), &tx), debt, "{service:?}");
     }
 }
 
@@ -135,7 +138,7 @@ fn a_fault_waives_no_transaction_that_is_already_overdue() {
     sim.run(plan.timeouts.settle.0 + BLOCK);
     sim.kill(kill, 0);
     sim.restart("k", 0);
-    assert_eq!(sim.judge.debt("t", &tx), Debt::Overdue);
+    assert_eq!(sim.judge.debt(&"t".into(), &tx), Debt::Overdue);
 }
 
 #[test]
@@ -164,7 +167,7 @@ fn a_loss_is_a_measurement_only_while_the_chain_is_busy() {
                 tx = accept(&load.sim);
             }
         }
-        assert_eq!(load.sim.judge.debt("l", &tx), debt, "{busy_until} {lost_at}");
+        assert_eq!(load.sim.judge.debt(&"l".into(), &tx), debt, "{busy_until} {lost_at}");
     }
 }
 
@@ -191,7 +194,11 @@ fn a_busy_chain_is_overloaded_only_while_transactions_wait_longer_than_usual() {
             }
         }
         load.at(14_000);
-        assert_eq!(load.sim.judge.debt("l", &tx), debt, "{usual} {longer} {period:?}");
+        assert_eq!(
+            load.sim.judge.debt(&"l".into(), &tx),
+            debt,
+            "{usual} {longer} {period:?}"
+        );
     }
 }
 
@@ -208,7 +215,7 @@ fn blocks_that_had_room_show_no_overload() {
             record_wait(&mut load.sim, 4);
         }
         load.at(14_000);
-        assert_eq!(load.sim.judge.debt("l", &tx), debt, "{largest}");
+        assert_eq!(load.sim.judge.debt(&"l".into(), &tx), debt, "{largest}");
     }
 }
 
@@ -222,7 +229,7 @@ fn blocks_that_were_observed_late_are_no_wait() {
     load.blocks_until(2200, 1, failed(0));
     record_wait(&mut load.sim, 6);
     load.blocks_until(8000, 1, failed(0)).totals(accepted(800));
-    assert_eq!(load.sim.judge.debt("l", &tx), Debt::Overdue);
+    assert_eq!(load.sim.judge.debt(&"l".into(), &tx), Debt::Overdue);
 }
 
 #[test]
@@ -234,7 +241,7 @@ fn the_waiver_of_an_overload_gives_the_share_that_was_lost() {
     let tx = accept(&load.sim);
     load.blocks_until(4000, 10, failed(0)).totals(accepted(400));
     for _ in 0..8 {
-        load.sim.push(Record::Followed { id: "l".to_owned() });
+        load.sim.push(Record::Followed { id: "l".into() });
     }
     load.at(8000);
     record_uncommitted(&mut load.sim, "l", tx);
@@ -254,11 +261,11 @@ fn a_load_behind_the_backlog_of_another_one_has_no_result() {
         unreachable!()
     };
     let id = "late".to_owned();
-    plan.step(Some("late"), Action::Load(Load { id, ..first }));
+    plan.step(Some("late"), Action::Load(Load { id: id.into(), ..first }));
     for (backlog_until, expected) in [(12_000, "evidence/not-evaluated"), (8000, "expect/load")] {
         let mut load = LoadSim::begin(&plan);
         load.sim.began(1);
-        load.sim.push(Record::Followed { id: "late".to_owned() });
+        load.sim.push(Record::Followed { id: "late".into() });
         load.blocks_until(4000, 10, failed(0));
         load.sim.push(Record::Phase(Phase::Settling));
         load.blocks_until(backlog_until, 10, failed(0)).at(12_000);

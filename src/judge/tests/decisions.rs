@@ -32,16 +32,24 @@ fn plan_expecting(condition: Condition, nodes: Option<&[usize]>, window: Window)
 fn commit(sim: &mut Sim, i: usize, height: u64) {
     let node = format!("validator-{i}");
     let (id, code) = ("t".to_owned(), 0);
-    let event = TxEvent::Committed { node, height, code };
-    sim.push(Record::Tx { id, event });
+    let event = TxEvent::Committed {
+        node: node.into(),
+        height,
+        code,
+    };
+    sim.push(Record::Tx { id: id.into(), event });
 }
 
 fn powers(sim: &mut Sim, i: usize, powers: &[u64]) {
     sim.push(Record::Validators {
-        node: format!("validator-{i}"),
+        node: format!("validator-{i}").into(),
         sent: Ms(sim.at),
         height: 1,
-        powers: names(&[0, 1, 2, 3]).into_iter().zip(powers.iter().copied()).collect(),
+        powers: names(&[0, 1, 2, 3])
+            .into_iter()
+            .map(String::from)
+            .zip(powers.iter().copied())
+            .collect(),
     });
 }
 
@@ -60,8 +68,8 @@ fn a_bare_majority_confirms_a_jailing() {
 #[test]
 fn expectations_are_decided_on_time_without_records() {
     let height = || Condition::Height(at_least(10));
-    let halt = || Condition::Halt { of: "f".to_owned() };
-    let recovery = || Condition::Recovery { of: "f".to_owned() };
+    let halt = || Condition::Halt { of: "f".into() };
+    let recovery = || Condition::Recovery { of: "f".into() };
     let all: &[usize] = &[0, 1, 2, 3];
     for (condition, window, faulted, reverted, after, outcome) in [
         (height(), Window::Within(Ms(2000)), &[][..], false, 2001, "inconclusive"),
@@ -279,7 +287,7 @@ fn the_finding_names_the_failing_node() {
             let sum = sum.to_string();
             sim.push(Record::Balances {
                 step: 0,
-                node: format!("validator-{i}"),
+                node: format!("validator-{i}").into(),
                 height: 2,
                 result: BalancesResult::Known {
                     supply: sum.clone(),
@@ -289,7 +297,7 @@ fn the_finding_names_the_failing_node() {
         }
     };
     let balances = || plan_expecting(Condition::Balances, None, Window::Within(Ms(1000)));
-    let tx = || plan_expecting(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
+    let tx = || plan_expecting(Condition::Tx { of: "t".into() }, None, Window::Within(Ms(1000)));
     let mut five = plan(5);
     five.with_expect(Condition::Balances, None, Window::Within(Ms(1000)));
     // Slow links between two nodes, or between all.
@@ -337,11 +345,11 @@ fn the_finding_names_the_failing_node() {
             tx(),
             &|sim| {
                 let (node, why) = ("validator-0".to_owned(), "code 2".to_owned());
-                let event = TxEvent::Refused { node, reason: why };
-                sim.push(Record::Tx {
-                    id: "t".to_owned(),
-                    event,
-                });
+                let event = TxEvent::Refused {
+                    node: node.into(),
+                    reason: why,
+                };
+                sim.push(Record::Tx { id: "t".into(), event });
             },
             0,
             "failed",
@@ -349,7 +357,7 @@ fn the_finding_names_the_failing_node() {
         ),
         // A slowed node must still have the transaction. Its lag is checked only if all nodes are slowed.
         (
-            slowed(Condition::Tx { of: "t".to_owned() }, Window::Within(Ms(1000)), false),
+            slowed(Condition::Tx { of: "t".into() }, Window::Within(Ms(1000)), false),
             &|sim| {
                 sim.inject(1);
                 (0..3).for_each(|i| commit(sim, i, 2));
@@ -374,7 +382,7 @@ fn the_finding_names_the_failing_node() {
 #[test]
 fn growth_is_detected_under_a_short_fault() {
     let mut plan = plan(4);
-    let halt = plan.with_expect(Condition::Halt { of: "p".to_owned() }, None, Window::For(Ms(4000)));
+    let halt = plan.with_expect(Condition::Halt { of: "p".into() }, None, Window::For(Ms(4000)));
     let pause = plan.with_fault("p", sample::PAUSE, &[2, 3], FaultDuration::For(Ms(3000)));
     let mut sim = Sim::up(&plan);
     sim.at += 1;
@@ -468,7 +476,7 @@ fn a_load_that_sends_too_little_is_reported() {
         sim.began(step);
         sim.run(1000);
         sim.push(Record::Load {
-            id: "l".to_owned(),
+            id: "l".into(),
             counts: trialnet_model::record::load::LoadCounts {
                 sent,
                 accepted,
@@ -513,7 +521,7 @@ fn an_open_ended_load_ends_with_the_other_steps() {
         }
         sim.run(2000);
         sim.push(Record::Load {
-            id: "l".to_owned(),
+            id: "l".into(),
             counts: trialnet_model::record::load::LoadCounts {
                 sent,
                 accepted: sent,
@@ -540,8 +548,8 @@ fn a_transaction_is_lost_only_if_the_node_has_its_height() {
         sim.sample(1, height);
         let node = "validator-1".to_owned();
         sim.push(Record::Tx {
-            id: "t".to_owned(),
-            event: TxEvent::Lost { node },
+            id: "t".into(),
+            event: TxEvent::Lost { node: node.into() },
         });
         let found: &[&str] = if lost {
             &["SafetyViolated safety/tx-lost of 1 at 4"]
@@ -618,9 +626,12 @@ fn an_undeclared_jailing_is_reported() {
             plan.step(
                 Some("jailed"),
                 Action::Membership(Membership {
-                    id: "jailed".to_owned(),
+                    id: "jailed".into(),
                     by: ChangeMethod::Jail,
-                    changes: vec![PowerChange { validator, power }],
+                    changes: vec![PowerChange {
+                        validator: validator.into(),
+                        power,
+                    }],
                     through: Vec::new(),
                     within: Ms::secs(10),
                 }),

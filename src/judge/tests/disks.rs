@@ -6,7 +6,7 @@ fn recheck(sim: &mut Sim, lost: &[u64], unanswered: u64) {
     let lost = lost.iter().map(|height| ("ABCD".to_owned(), *height)).collect();
     sim.push(Record::CommitsRechecked {
         id: "load".into(),
-        node: names(&[2]).concat(),
+        node: names(&[2]).concat().into(),
         confirmed: 5,
         lost,
         pruned: 0,

@@ -68,8 +68,8 @@ fn unread_amounts_do_not_pass() {
 fn a_missing_channel_is_acceptable_only_if_no_transfer_used_it() {
     let mut with_transfer = plan(4);
     let transfer = Tx {
-        id: "transfer".to_owned(),
-        node: names(&[0]).concat(),
+        id: "transfer".into(),
+        node: names(&[0]).concat().into(),
         body: TxBody::Transfer(Transfer {
             from: "alice".to_owned(),
             network: "zone".to_owned(),
@@ -99,7 +99,7 @@ fn a_packet_must_be_seen_in_its_state() {
     ] {
         let mut plan = plan(4);
         let condition = Condition::Packet {
-            of: "transfer".to_owned(),
+            of: "transfer".into(),
             state: PacketState::Acknowledged,
         };
         let step = plan.with_expect(condition, None, Window::Within(Ms(2000)));

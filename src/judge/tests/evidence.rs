@@ -384,7 +384,7 @@ fn a_node_of_another_chain_is_noticed() {
     let mut sim = Sim::up(&plan(4));
     sim.run(1000);
     sim.push(Record::Sample(Sample {
-        node: "validator-3".to_owned(),
+        node: "validator-3".into(),
         sent: Ms(sim.at + 1),
         took: Ms(1),
         height: 6,

@@ -138,7 +138,7 @@ fn a_sigkill_with_another_cause_is_not_a_failed_shutdown() {
         sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
         sim.run(BLOCK);
         sim.push(Record::CpuWait {
-            node: names(&[2]).concat(),
+            node: names(&[2]).remove(0),
             component: "node".to_owned(),
             wait: CpuWait {
                 waited: Ms::secs(29),
@@ -212,7 +212,7 @@ fn a_reorg_is_ruled_out_only_if_the_observer_kept_up() {
     assert_matches!(&outcome, StepOutcome::Inconclusive(reason) if reason.contains("depth 0 to 3"));
     assert_eq!(
         report.finality.unwrap().unseen_depths,
-        [(names(&[1]).concat(), 3)].into()
+        [(names(&[1]).remove(0), 3)].into()
     );
 
     assert_matches!(read_branch_after(4000, at_most(3)).0, StepOutcome::Met(_));

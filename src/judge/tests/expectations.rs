@@ -281,7 +281,7 @@ fn lag_peers_version_and_restarts() {
                 let (outcome, report) = run_expectation(&plan, 3000, |sim| {
                     for node in names(&[0, 1, 2, 3]) {
                         sim.push(Record::Peers {
-                            node,
+                            node: node,
                             sent: Ms(sim.at),
                             count: 3,
                             names: Vec::new(),
@@ -302,21 +302,21 @@ fn lag_peers_version_and_restarts() {
 
 #[test]
 fn validators_as_the_nodes_report_them() {
-    let powers: BTreeMap<String, u64> = names(&[0, 1, 2, 3]).into_iter().map(|name| (name, 10)).collect();
+    let powers: BTreeMap<String, u64> = names(&[0, 1, 2, 3]).into_iter().map(|name| (name.into(), 10)).collect();
     let right = Condition::Validators {
         count: Some(Bounds::exactly(4)),
-        powers: [("validator-1".to_owned(), 10)].into(),
+        powers: [("validator-1".into(), 10)].into(),
     };
     let wrong = Condition::Validators {
         count: None,
-        powers: [("validator-1".to_owned(), 11)].into(),
+        powers: [("validator-1".into(), 11)].into(),
     };
     for (condition, holds) in [(right, true), (wrong, false)] {
         let plan = plan_expecting(condition, Some(&[0, 1]), Window::Within(Ms(2000)));
         let (outcome, report) = run_expectation(&plan, 2200, |sim| {
             for node in names(&[0, 1, 2, 3]) {
                 sim.push(Record::Validators {
-                    node,
+                    node: node,
                     sent: Ms(sim.at),
                     height: 1,
                     powers: powers.clone(),
@@ -384,21 +384,17 @@ fn a_log_line_counts_from_the_last_action_step() {
 fn nodes_that_are_only_slowed_are_checked() {
     let mut plan = plan(4);
     let slow = plan.with_delay("world", 50);
-    let tx = plan.with_expect(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
+    let tx = plan.with_expect(Condition::Tx { of: "t".into() }, None, Window::Within(Ms(1000)));
     let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::For(Ms(1000)));
-    let recovery = plan.with_expect(
-        Condition::Recovery { of: "k".to_owned() },
-        None,
-        Window::Within(Ms(4000)),
-    );
+    let recovery = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(4000)));
     for committed in [4, 3] {
         let mut sim = Sim::up(&plan);
         sim.inject(slow);
         for i in 0..committed {
             sim.push(Record::Tx {
-                id: "t".to_owned(),
+                id: "t".into(),
                 event: TxEvent::Committed {
-                    node: format!("validator-{i}"),
+                    node: format!("validator-{i}").into(),
                     height: 3,
                     code: 0,
                 },
@@ -504,11 +500,7 @@ fn an_unobservable_recovery_does_not_fail() {
     ] {
         let mut plan = plan(4);
         let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms(2000)));
-        let recovery = plan.with_expect(
-            Condition::Recovery { of: "k".to_owned() },
-            None,
-            Window::Within(Ms(2000)),
-        );
+        let recovery = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(2000)));
         let mut sim = Sim::up(&plan);
         sim.kill(kill, 0);
         sim.run(2000);
@@ -536,7 +528,7 @@ fn a_stale_peer_count_is_not_evidence() {
         let mut sim = Sim::up(&plan);
         let tell = |sim: &mut Sim, count| {
             sim.push(Record::Peers {
-                node: "validator-0".to_owned(),
+                node: "validator-0".into(),
                 sent: Ms(sim.at),
                 count,
                 names: Vec::new(),

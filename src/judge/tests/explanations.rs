@@ -66,11 +66,7 @@ fn an_exhausted_host_is_listed_first_and_the_failures_that_it_excuses_last() {
 fn an_exit_is_listed_before_a_stall_and_a_stall_before_the_timeout_of_a_step() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
-    let step = plan.with_expect(
-        Condition::Recovery { of: "k".to_owned() },
-        None,
-        Window::Within(Ms(2000)),
-    );
+    let step = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(2000)));
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
     sim.restart("k", 3);
@@ -114,7 +110,7 @@ fn a_diagnosis_begins_with_the_node_that_failed() {
     sim.mode[2] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(4400);
     sim.push(Record::Diagnosis {
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         round: Some(3),
         error: Some(("bad vote".to_owned(), 9)),
     });
@@ -289,11 +285,12 @@ fn a_step_that_did_not_succeed_shows_what_was_observed() {
 fn a_failed_change_of_validators_shows_the_part_that_took_effect() {
     use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 
-    let changes = names(&[1, 2])
-        .into_iter()
-        .map(|validator| PowerChange { validator, power: 0 });
+    let changes = names(&[1, 2]).into_iter().map(|validator| PowerChange {
+        validator: validator,
+        power: 0,
+    });
     let membership = Membership {
-        id: "m".to_owned(),
+        id: "m".into(),
         by: ChangeMethod::Jail,
         changes: changes.collect(),
         through: Vec::new(),
@@ -304,8 +301,8 @@ fn a_failed_change_of_validators_shows_the_part_that_took_effect() {
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.push(Record::Membership {
-        id: "m".to_owned(),
-        node: "validator-1".to_owned(),
+        id: "m".into(),
+        node: "validator-1".into(),
         power: 0,
         state: record::MembershipState::InForce { height: 2 },
     });

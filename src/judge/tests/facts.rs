@@ -9,8 +9,8 @@ use crate::checks::agreement::table::{AgreementTable, HashMatch, MAX_ROWS};
 pub(super) fn report_result(sim: &mut Sim, i: usize, height: u64, code: u64) {
     let hash = "AB".to_owned();
     sim.push(Record::TxResults {
-        id: "l".to_owned(),
-        node: names(&[i]).concat(),
+        id: "l".into(),
+        node: names(&[i]).concat().into(),
         results: vec![TxResult { hash, height, code }],
     });
 }
@@ -99,7 +99,7 @@ fn audited(is_restarted: bool) -> Sim {
 
 fn lack_oldest(sim: &mut Sim, i: usize, below: u64, answer: PrunedAnswer) {
     sim.push(Record::Pruned {
-        node: names(&[i]).concat(),
+        node: names(&[i]).concat().into(),
         query: Query::Headers,
         below,
         answer,
@@ -155,7 +155,7 @@ fn a_hole_is_a_loss_once_it_lasts() {
         let mut sim = audited(true);
         if is_damaged {
             sim.push(Record::ForcedKill {
-                node: names(&[2]).concat(),
+                node: names(&[2]).concat().into(),
             });
             sim.headers(2, 1, 30);
         }
@@ -164,7 +164,7 @@ fn a_hole_is_a_loss_once_it_lasts() {
         for time in [0, wait] {
             sim.run(time);
             sim.push(Record::BlocksAbsent {
-                node: names(&[2]).concat(),
+                node: names(&[2]).concat().into(),
                 heights: (8..=12).collect(),
                 detail: "no such block".to_owned(),
             });
@@ -180,7 +180,7 @@ fn a_hole_is_a_loss_once_it_lasts() {
 /// Has a node answer twice without its second block, `wait` milliseconds apart, and with its neighbors in between.
 pub(super) fn lack_second_block(sim: &mut Sim, i: usize, wait: u64) {
     let absence = Record::BlocksAbsent {
-        node: names(&[i]).concat(),
+        node: names(&[i]).concat().into(),
         heights: vec![2],
         detail: "no such block".to_owned(),
     };
@@ -222,8 +222,8 @@ fn a_rollback_withdraws_only_the_heights_above_the_restart() {
         sim.at += 1;
         sim.sample(2, restart_height);
         sim.push(Record::CommitsRechecked {
-            id: "l".to_owned(),
-            node: names(&[2]).concat(),
+            id: "l".into(),
+            node: names(&[2]).concat().into(),
             confirmed: 0,
             lost: vec![("AB".to_owned(), 10)],
             pruned: 0,

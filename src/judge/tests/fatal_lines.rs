@@ -122,7 +122,7 @@ fn a_proposal_without_an_upgrade_accounts_for_fatal_lines_only_at_its_height() {
     for (distance, codes) in [(1, &[][..]), (1000, &["liveness/fatal-error"])] {
         let mut sim = Sim::up(&plan(4));
         sim.push(Record::Proposal {
-            id: "plan".to_owned(),
+            id: "plan".into(),
             plan: "v2".to_owned(),
             height: sim.tip + distance,
             state: record::ProposalState::Passed,
@@ -159,7 +159,7 @@ fn an_incomplete_log_does_not_count_as_free_of_fatal_lines() {
         let mut sim = Sim::up(&plan);
         sim.push(Record::LogsRead {
             step: None,
-            gaps: [(names(&[1]).concat(), "the stream broke".to_owned())].into(),
+            gaps: [(names(&[1]).remove(0), "the stream broke".to_owned())].into(),
         });
         let report = sim.finish();
         assert_eq!(report.verdict, verdict);

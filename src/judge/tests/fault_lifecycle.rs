@@ -226,7 +226,7 @@ fn a_leader_fault_applies_to_the_resolved_target() {
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim.push(Record::Fault {
-        id: "f".to_owned(),
+        id: "f".into(),
         state: FaultState::Planned,
         targets: names(&[2]),
         detail: String::new(),
@@ -242,7 +242,7 @@ fn a_leader_fault_applies_to_the_resolved_target() {
     assert_eq!(sim.report().faults[0].targets, names(&[2]));
     let hangs = |finding: &&Finding| finding.code == "liveness/hang";
     let hanging: Vec<_> = sim.findings.iter().filter(hangs).map(|finding| &finding.node).collect();
-    assert_eq!(hanging, [&Some("validator-3".to_owned())]);
+    assert_eq!(hanging, [&Some("validator-3".into())]);
 }
 
 /// After the last step every fault must be reverted, except those that leave a process stopped.
@@ -356,7 +356,7 @@ fn an_ineffective_fault_invalidates_results_in_its_window() {
         sim.run(200);
         if observed {
             sim.push(Record::Peers {
-                node: "validator-0".to_owned(),
+                node: "validator-0".into(),
                 sent: Ms(sim.at),
                 count: 3,
                 names: Vec::new(),
@@ -412,7 +412,7 @@ fn a_repeated_fault_ends_with_its_last_repetition() {
         let first = plan.with_fault("first", sample::ISOLATE, &[3], FaultDuration::For(Ms(1000)));
         let flap = plan.with_fault("flap", sample::ISOLATE, &[3], FaultDuration::For(Ms(1000)));
         let again = Fault {
-            id: "flap.2".to_owned(),
+            id: "flap.2".into(),
             ..plan.fault_mut(flap).clone()
         };
         plan.repeats.push(Repeat {
@@ -421,7 +421,7 @@ fn a_repeated_fault_ends_with_its_last_repetition() {
             fault: again,
         });
         let of = "flap".to_owned();
-        let back = plan.with_expect(Condition::Recovery { of }, None, Window::Within(Ms(2000)));
+        let back = plan.with_expect(Condition::Recovery { of: of.into() }, None, Window::Within(Ms(2000)));
         let mut sim = Sim::up(&plan);
         for step in [first, flap] {
             sim.inject(step);
@@ -472,7 +472,7 @@ fn a_fault_is_over_in_a_terminal_state() {
         plan.with_fault("other", sample::ISOLATE, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         states.iter().for_each(|state| sim.fault("f", *state));
-        assert_eq!(sim.judge.view().is_fault_over("f"), over, "{states:?}");
+        assert_eq!(sim.judge.view().is_fault_over(&"f".into()), over, "{states:?}");
     }
 }
 
@@ -701,7 +701,8 @@ fn a_restarted_node_frees_the_fault_budget() {
     sim.began(start);
     sim.started(1, 2);
     sim.ended(start);
-    let within_budget = |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.view().budget_conflict(id).is_none());
+    let within_budget =
+        |sim: &Sim| ["chaos-1", "chaos-2"].map(|id| sim.judge.view().budget_conflict(&id.into()).is_none());
     assert_eq!(within_budget(&sim), [false, false]);
     sim.mode[1] = Mode::Follows;
     sim.run(400);

@@ -114,7 +114,7 @@ fn height_and_peers_have_to_be_reached_under_the_fault_too() {
 
     let mut sim = killed_for(2000, sample::series_in(BuiltinSeries::Peers, at_least(2)), Some(&[0]));
     let peers = |sim: &mut Sim, count| {
-        let (node, sent) = ("validator-0".to_owned(), Ms(sim.at));
+        let (node, sent) = ("validator-0".into(), Ms(sim.at));
         let names = Vec::new();
         sim.push(Record::Peers {
             node,
@@ -153,7 +153,7 @@ fn left_to_kubernetes(during: Option<&str>) -> Sim {
     plan.backend = BackendKind::Kubernetes;
     let kill = plan.with_fault("victim", sample::KILL, &[3], FaultDuration::UntilKubeletRestart);
     let progress = plan.with_expect(Condition::Progress { blocks: 10 }, None, WITHIN);
-    plan.steps[progress].during = during.map(str::to_owned);
+    plan.steps[progress].during = during.map(Into::into);
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 3);
     sim
@@ -172,10 +172,7 @@ fn an_expectation_counts_across_a_fault_that_kubernetes_ends() {
         let step = sim.judge.step_report(&sim.plan.steps[1]);
         assert_eq!(step.state, StepEnd::Ok, "{step:?}");
         let overlap = step.overlap.unwrap();
-        assert_eq!(
-            (overlap.nodes, overlap.blocks),
-            (vec!["validator-3".to_owned()], blocks)
-        );
+        assert_eq!((overlap.nodes, overlap.blocks), (vec!["validator-3".into()], blocks));
     }
 }
 
@@ -233,7 +230,7 @@ fn flapping_on(nodes: Option<&[usize]>, condition: Condition, window: Window) ->
     let step = plan.with_fault("flap", sample::PAUSE, &[3], FaultDuration::For(Ms(1000)));
     plan.with_expect(condition, nodes, window);
     let mut fault = plan.fault("flap").unwrap().clone();
-    fault.id = "flap-2".to_owned();
+    fault.id = "flap-2".into();
     plan.repeats.push(Repeat {
         step,
         after: Ms(3000),
@@ -382,7 +379,7 @@ fn the_nodes_outside_the_scope_of_a_fault_do_not_become_its_targets() {
     let mut sim = Sim::up(&plan);
     sim.inject(pause);
     sim.push(Record::Fault {
-        id: "p".to_owned(),
+        id: "p".into(),
         state: FaultState::ExceededScope,
         targets: names(&[2]),
         detail: "validator-2 does not respond".to_owned(),

@@ -264,11 +264,7 @@ fn recovery_needs_finality_only_if_a_quorum_is_back() {
         let mut plan = plan(4);
         let kill = plan.with_fault("k", sample::KILL, &[3], FaultDuration::UntilHealed);
         let rest = plan.with_fault("rest", sample::PAUSE, others, FaultDuration::UntilHealed);
-        let recovery = plan.with_expect(
-            Condition::Recovery { of: "k".to_owned() },
-            None,
-            Window::Within(Ms(9000)),
-        );
+        let recovery = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(9000)));
         let mut sim = gasper(plan);
         sim.kill(kill, 3);
         if !others.is_empty() {
@@ -307,7 +303,7 @@ fn the_report_has_the_finalized_height_and_the_reorgs() {
     let (mut sim, head) = finalizing(5);
     for depth in [3, 1] {
         sim.push(Record::Reorg {
-            node: "validator-1".to_owned(),
+            node: "validator-1".into(),
             height: head,
             depth,
         });
@@ -318,7 +314,7 @@ fn the_report_has_the_finalized_height_and_the_reorgs() {
         finalized: 5,
         reorgs: 2,
         max_reorg_depth: 3,
-        reorg_depths: [("validator-1".to_owned(), 3)].into(),
+        reorg_depths: [("validator-1".into(), 3)].into(),
     };
     assert_eq!(sim.report().finality, Some(expected));
     assert_eq!(sim.judge.view().finalized_height("validator-1"), Some(5));

@@ -131,8 +131,8 @@ const FAILURES: &[Failure] = &[
         applies: |_| true,
         provoke: |sim, i| {
             sim.push(Record::CommitsRechecked {
-                id: "load".to_owned(),
-                node: name(i),
+                id: "load".into(),
+                node: name(i).into(),
                 confirmed: 0,
                 lost: vec![("T".to_owned(), 2)],
                 pruned: 0,
@@ -183,7 +183,7 @@ const FAILURES: &[Failure] = &[
         applies: |cell| !cell.own.duplicates_key(),
         provoke: |sim, i| {
             sim.push(Record::DoubleSign {
-                node: name(1),
+                node: name(1).into(),
                 height: sim.tip,
                 validator: name(i),
                 signed_height: sim.tip - 1,
@@ -233,7 +233,7 @@ const FAILURES: &[Failure] = &[
         applies: |cell| !cell.own.explains_rpc_failure(),
         provoke: |sim, i| {
             sim.push(Record::Validators {
-                node: name(i),
+                node: name(i).into(),
                 sent: Ms(sim.at),
                 height: sim.tip,
                 powers: BTreeMap::new(),
@@ -297,7 +297,7 @@ fn report_wrong_parent(sim: &mut Sim, i: usize) {
         ..Header::default()
     };
     sim.push(Record::Headers {
-        node: name(i),
+        node: name(i).into(),
         sent: Ms(sim.at),
         headers: vec![header],
     });
@@ -343,8 +343,8 @@ fn report_transfers(sim: &mut Sim, i: usize, times: usize) {
         received: Tokens(0),
     };
     sim.push(Record::Workload {
-        id: "load".to_owned(),
-        events: vec![ledger, WorkloadEvent::Balances(name(i), vec![unchanged])],
+        id: "load".into(),
+        events: vec![ledger, WorkloadEvent::Balances(name(i).into(), vec![unchanged])],
     });
 }
 
@@ -356,7 +356,7 @@ fn plan_with(consensus: ConsensusModel, mut fault: Fault) -> Plan {
     plan.invariants.max_stall = Ms::secs(1);
     plan.invariants.max_finality_stall = consensus.builds_without_quorum().then_some(Ms::secs(2));
     plan.timeouts.settle = Ms::secs(1);
-    "example".clone_into(&mut fault.id);
+    fault.id = "example".into();
     if matches!(fault.duration, FaultDuration::For(_)) {
         fault.duration = FaultDuration::UntilHealed;
     }

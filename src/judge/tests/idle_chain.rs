@@ -29,13 +29,10 @@ fn idle(plan: Plan) -> Sim {
 
 fn accept_tx(sim: &mut Sim) {
     let event = TxEvent::Accepted {
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         hash: "AB".to_owned(),
     };
-    sim.push(Record::Tx {
-        id: "t".to_owned(),
-        event,
-    });
+    sim.push(Record::Tx { id: "t".into(), event });
 }
 
 fn has_stalled(sim: &Sim) -> bool {

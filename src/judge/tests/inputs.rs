@@ -13,9 +13,9 @@ fn with_inputs(generation: Generation) -> Sim {
         unreachable!("the step is a load")
     };
     load.generation = Some(generation);
-    load.id = "inputs".to_owned();
+    load.id = "inputs".into();
     plan.network.differences = [Difference::Reads].into();
-    plan.network.nodes[3].group = Difference::Reads.group().to_owned();
+    plan.network.nodes[3].group = Difference::Reads.group().into();
     let mut sim = Sim::up(&plan);
     sim.began(step);
     sim
@@ -23,7 +23,7 @@ fn with_inputs(generation: Generation) -> Sim {
 
 fn record(sim: &mut Sim, i: usize, event: InputEvent) {
     let node = names(&[i]).remove(0);
-    sim.push(Record::Input { node, event });
+    sim.push(Record::Input { node: node, event });
 }
 
 fn answer_reads(sim: &mut Sim, count: u64) {
@@ -52,7 +52,7 @@ fn a_pass_needs_a_successful_transaction_and_an_answered_read() {
 fn a_replay_must_be_complete_even_if_a_transaction_has_succeeded() {
     let (kind, error) = ("MsgSend".to_owned(), None);
     for (event, verdict) in [
-        (InputEvent::Replayed("inputs".to_owned()), Verdict::Passed),
+        (InputEvent::Replayed("inputs".into()), Verdict::Passed),
         (InputEvent::Result { kind, error }, Verdict::Inconclusive),
     ] {
         let mut sim = with_inputs(Generation::Replay(Vec::new()));
@@ -89,7 +89,7 @@ fn a_replay_of_the_chain_may_take_longer_than_a_late_start() {
     for (differences, codes) in [(vec![Difference::Replay], vec![]), (vec![], vec!["liveness/lag"])] {
         let mut plan = plan(5);
         plan.network.differences = differences.into_iter().collect();
-        plan.network.nodes[4].group = Difference::Replay.group().to_owned();
+        plan.network.nodes[4].group = Difference::Replay.group().into();
         plan.network.nodes[4].start = Start::Manual;
         let start = plan.step(None, Action::Start { nodes: names(&[4]) });
         let mut sim = Sim::up(&plan);

@@ -50,7 +50,7 @@ fn a_lost_port_forward_gets_the_settle_timeout_to_return() {
 fn a_finding_quotes_the_recent_warnings_about_its_own_pod() {
     let mut sim = Sim::up(&plan(4));
     let warn = |node: &str, reason: &str| Record::PodWarning {
-        node: node.to_owned(),
+        node: node.into(),
         reason: reason.to_owned(),
         message: "it failed".to_owned(),
     };
@@ -372,8 +372,8 @@ fn a_failed_tx_to_an_unreachable_node_is_not_a_separate_finding() {
         let tx = plan.step(
             Some("tx"),
             Action::Tx(Tx {
-                id: "tx".to_owned(),
-                node: "validator-1".to_owned(),
+                id: "tx".into(),
+                node: "validator-1".into(),
                 body: TxBody::Raw("key=1".to_owned()),
                 fails: None,
                 from: None,
@@ -412,7 +412,13 @@ fn a_failed_tx_to_an_unreachable_node_is_not_a_separate_finding() {
 fn a_validator_change_changes_the_quorum() {
     let mut sim = Sim::up(&plan(4));
     sim.run(400);
-    let set = |powers: [u64; 4]| names(&[0, 1, 2, 3]).into_iter().zip(powers).collect::<BTreeMap<_, _>>();
+    let set = |powers: [u64; 4]| {
+        names(&[0, 1, 2, 3])
+            .into_iter()
+            .map(String::from)
+            .zip(powers)
+            .collect::<BTreeMap<_, _>>()
+    };
     for i in [2, 3] {
         stall_node(&mut sim, i);
     }
@@ -420,7 +426,7 @@ fn a_validator_change_changes_the_quorum() {
     assert_eq!(sim.judge.view().quorum_height(), 4);
     for node in names(&[0, 1]) {
         sim.push(Record::Validators {
-            node,
+            node: node,
             sent: Ms(sim.at),
             height: 5,
             powers: set([100, 100, 10, 10]),
@@ -442,7 +448,7 @@ fn the_most_reported_validator_set_is_effective() {
         let mut sim = Sim::up(&plan(4));
         for (node, (power, height)) in sets.iter().enumerate() {
             sim.push(Record::Validators {
-                node: format!("validator-{node}"),
+                node: format!("validator-{node}").into(),
                 sent: Ms(sim.at),
                 height: *height,
                 powers: [("validator-3".to_owned(), *power)].into(),
@@ -568,7 +574,7 @@ fn validator_set(powers: &[(&str, u64)], time: u64, killed: bool) -> (u64, Repor
         sim.inject(step);
     }
     let set = |powers: BTreeMap<String, u64>, sim: &Sim| Record::Validators {
-        node: "validator-2".to_owned(),
+        node: "validator-2".into(),
         sent: Ms(sim.at),
         height: sim.tip,
         powers,
@@ -579,7 +585,7 @@ fn validator_set(powers: &[(&str, u64)], time: u64, killed: bool) -> (u64, Repor
         .collect();
     sim.push(set(powers, &sim));
     sim.run(time);
-    let right = names(&[0, 1, 2, 3]).into_iter().map(|name| (name, 10)).collect();
+    let right = names(&[0, 1, 2, 3]).into_iter().map(|name| (name.into(), 10)).collect();
     sim.push(set(right, &sim));
     sim.run(1000);
     if killed {

@@ -12,12 +12,12 @@ fn after_last_tx(mut plan: Plan, height: Option<u64>) -> Sim {
     let mut sim = Sim::up(&plan);
     let record_tx = |sim: &mut Sim, event| {
         let id = "t".to_owned();
-        sim.push(Record::Tx { id, event });
+        sim.push(Record::Tx { id: id.into(), event });
     };
     let node = names(&[0]).concat();
     sim.began(0);
     let accepted = TxEvent::Accepted {
-        node: node.clone(),
+        node: node.clone().into(),
         hash: "AB".to_owned(),
     };
     record_tx(&mut sim, accepted);
@@ -27,7 +27,14 @@ fn after_last_tx(mut plan: Plan, height: Option<u64>) -> Sim {
     sim.live = false;
     if let Some(height) = height {
         let height = sim.tip - 2 + height;
-        record_tx(&mut sim, TxEvent::Committed { node, height, code: 0 });
+        record_tx(
+            &mut sim,
+            TxEvent::Committed {
+                node: node.into(),
+                height,
+                code: 0,
+            },
+        );
     }
     // The wait for the commits may outlast `timeouts.settle`.
     sim.run(6000);

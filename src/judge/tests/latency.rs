@@ -64,9 +64,9 @@ fn a_fault_that_only_slows_links_takes_nothing_from_the_chaos_budget() {
     let step = plan.with_delay("world", 50);
     let mut sim = Sim::up(&plan);
     sim.inject(step);
-    assert_eq!(sim.judge.view().budget_conflict("chaos-1"), None);
+    assert_eq!(sim.judge.view().budget_conflict(&"chaos-1".into()), None);
     sim.inject_chaos("chaos-1", 1);
-    assert!(sim.judge.view().budget_conflict("chaos-2").is_some());
+    assert!(sim.judge.view().budget_conflict(&"chaos-2".into()).is_some());
 }
 
 #[test]

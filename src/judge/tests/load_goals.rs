@@ -53,7 +53,7 @@ fn check_phases(goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec
 fn check_in(window: Window, goal: LoadGoal, warm_up: usize, phases: &[(usize, Flow)]) -> Vec<String> {
     let (mut plan, id) = (plan(4), || "l".to_owned());
     let load = plan.with_load(100.0, &[0], 25_000);
-    let step = plan.with_expect(Condition::Load { of: id(), goal }, None, window);
+    let step = plan.with_expect(Condition::Load { of: id().into(), goal }, None, window);
     let (mut sim, mut counts) = (Sim::up(&plan), LoadCounts::default());
     for (begins, phases) in [(load, &[(warm_up, HEALTHY)][..]), (step, phases)] {
         sim.began(begins);
@@ -68,20 +68,20 @@ fn check_in(window: Window, goal: LoadGoal, warm_up: usize, phases: &[(usize, Fl
             counts.busy = counts.busy + Ms(flow.busy);
             for &succeeded in flow.sample {
                 sim.push(Record::LoadTxResult {
-                    id: id(),
+                    id: id().into(),
                     height: sim.tip,
                     accepted_height: sim.tip - 1,
                     succeeded,
                 });
             }
             sim.push(Record::Load {
-                id: id(),
+                id: id().into(),
                 counts: counts.clone(),
             });
             if let Some(committed) = flow.committed {
                 let latencies = std::iter::repeat_n(Ms(flow.latency), committed).collect();
                 sim.push(Record::LoadBlock {
-                    id: id(),
+                    id: id().into(),
                     height: sim.tip,
                     age: Ms(0),
                     latencies,
@@ -96,7 +96,7 @@ fn check_in(window: Window, goal: LoadGoal, warm_up: usize, phases: &[(usize, Fl
         for _ in 0..30_000 / BLOCK {
             sim.run(BLOCK);
             sim.push(Record::LoadBlock {
-                id: id(),
+                id: id().into(),
                 height: sim.tip,
                 age: Ms(0),
                 latencies: Default::default(),

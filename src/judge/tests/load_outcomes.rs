@@ -18,7 +18,7 @@ const GOAL: usize = 1;
 /// Returns a plan that measures a load for one second.
 fn goal_plan(goal: LoadGoal) -> Plan {
     let (mut plan, of) = (load_plan(), "l".to_owned());
-    plan.with_expect(Condition::Load { of, goal }, None, Window::For(Ms(1000)));
+    plan.with_expect(Condition::Load { of: of.into(), goal }, None, Window::For(Ms(1000)));
     plan
 }
 
@@ -257,8 +257,8 @@ fn a_load_is_described_by_what_has_happened_to_its_transactions() {
     load.blocks_until(600, 0, failed(4));
     for node in names(&[0, 1]) {
         load.sim.push(Record::CommitsRechecked {
-            id: "l".to_owned(),
-            node,
+            id: "l".into(),
+            node: node,
             confirmed: 3,
             lost: Vec::new(),
             pruned: 0,

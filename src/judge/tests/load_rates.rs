@@ -60,10 +60,7 @@ impl LoadSim {
     }
 
     pub(super) fn totals(&mut self, counts: LoadCounts) -> &mut Self {
-        self.sim.push(Record::Load {
-            id: "l".to_owned(),
-            counts,
-        });
+        self.sim.push(Record::Load { id: "l".into(), counts });
         self
     }
 
@@ -75,7 +72,7 @@ impl LoadSim {
     /// Like [`Self::block`], with other results, and with how long the uncommitted transactions have waited.
     pub(super) fn block_with(&mut self, count: usize, results: BlockResults, waiting: &[u64]) -> &mut Self {
         self.sim.push(Record::LoadBlock {
-            id: "l".to_owned(),
+            id: "l".into(),
             height: self.sim.tip,
             age: Ms(0),
             latencies: std::iter::repeat_n(Ms(300), count).collect(),
@@ -98,7 +95,7 @@ impl LoadSim {
     pub(super) fn lookups(&mut self, results: &[bool]) -> &mut Self {
         for &succeeded in results {
             self.sim.push(Record::LoadTxResult {
-                id: "l".to_owned(),
+                id: "l".into(),
                 height: self.sim.tip,
                 accepted_height: self.sim.tip - 1,
                 succeeded,
@@ -110,7 +107,7 @@ impl LoadSim {
     /// Records that a node has waited for a CPU for most of the last second.
     pub(super) fn starve(&mut self) -> &mut Self {
         self.sim.push(Record::CpuWait {
-            node: "validator-0".to_owned(),
+            node: "validator-0".into(),
             component: "node".to_owned(),
             wait: record::CpuWait {
                 waited: Ms(800),
@@ -121,7 +118,7 @@ impl LoadSim {
     }
 
     pub(super) fn view(&self) -> LoadView<'_> {
-        LoadView::find(self.sim.judge.view(), "l").unwrap()
+        LoadView::find(self.sim.judge.view(), &"l".into()).unwrap()
     }
 
     fn period(&self, from: u64, to: u64) -> LoadPeriod {
@@ -176,7 +173,7 @@ fn the_rate_is_unknown_if_only_the_lookups_find_commits() {
         let mut load = LoadSim::begin(&load_plan());
         load.blocks_until(600, count, failed(0));
         load.sim.push(Record::Committed {
-            id: "l".to_owned(),
+            id: "l".into(),
             after: Ms(300),
         });
         assert_eq!(load.period(0, 600).committed, rate);
@@ -332,7 +329,7 @@ fn a_ramp_reports_the_last_rate_before_the_first_loss() {
         let load = run_ramp(capacity);
         let ramp = load.view().ramp(load.sim.judge.ledger.findings().starvation()).unwrap();
         assert_eq!((ramp.sustained, ramp.limit.is_some()), (sustained, is_limited));
-        assert_eq!(load.sim.judge.has_found_limit("l"), is_limited);
+        assert_eq!(load.sim.judge.has_found_limit(&"l".into()), is_limited);
     }
 }
 
@@ -359,7 +356,7 @@ fn a_stage_that_a_fault_disturbs_neither_ends_nor_lowers_a_ramp() {
             sent += count;
             load.blocks_until((block + 1) * BLOCK, count as usize, failed(0))
                 .totals(accepted(sent));
-            assert!(!load.sim.judge.has_found_limit("l"));
+            assert!(!load.sim.judge.has_found_limit(&"l".into()));
         }
         load.blocks_until(12_400, 0, failed(0));
         let ramp = load.view().ramp(load.sim.judge.ledger.findings().starvation()).unwrap();

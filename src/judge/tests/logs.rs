@@ -15,7 +15,7 @@ fn started(window: Window) -> Sim {
 }
 
 fn read(sim: &mut Sim, step: Option<usize>, gap: bool) {
-    let gaps = gap.then(|| ("validator-1".to_owned(), "it was truncated".to_owned()));
+    let gaps = gap.then(|| ("validator-1".into(), "it was truncated".to_owned()));
     let gaps = gaps.into_iter().collect();
     sim.push(Record::LogsRead { step, gaps });
 }
@@ -71,7 +71,7 @@ fn a_line_that_is_read_late_is_dated_by_when_it_was_written() {
     sim.began(wait);
     sim.ended(wait);
     sim.push(Record::Log {
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         component: "node".to_owned(),
         pattern: "ready".to_owned(),
         line: "ready".to_owned(),

@@ -21,7 +21,7 @@ impl Sim {
     /// Records that node `i` has replaced its last `depth` blocks.
     fn reorg(&mut self, i: usize, depth: u64) {
         self.push(Record::Reorg {
-            node: names(&[i]).concat(),
+            node: names(&[i]).concat().into(),
             height: self.height[i] + 1 - depth,
             depth,
         });
@@ -31,7 +31,7 @@ impl Sim {
     pub(super) fn branch(&mut self, i: usize) {
         let hashes = (1..=self.height[i]).map(|height| self.hash(i, height)).collect();
         self.push(Record::Branch {
-            node: names(&[i]).concat(),
+            node: names(&[i]).concat().into(),
             height: 1,
             hashes,
         });
@@ -42,7 +42,7 @@ impl Sim {
 fn diverge(mut plan: Plan) -> (Sim, usize) {
     let split = plan.with_split("split", &[&[0, 1], &[2]]);
     let recovery = plan.with_expect(
-        Condition::Recovery { of: "split".to_owned() },
+        Condition::Recovery { of: "split".into() },
         None,
         Window::Within(Ms(4000)),
     );
@@ -181,8 +181,8 @@ fn only_a_deep_reorg_after_a_partition_may_drop_a_confirmed_transaction() {
         sim.run(1000);
         sim.reorg(2, depth);
         sim.push(Record::CommitsRechecked {
-            id: "tx".to_owned(),
-            node: names(&[2]).concat(),
+            id: "tx".into(),
+            node: names(&[2]).concat().into(),
             confirmed: 0,
             lost: vec![("HASH".to_owned(), sim.tip + 1 - depth)],
             pruned: 0,

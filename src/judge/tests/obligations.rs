@@ -102,7 +102,7 @@ fn pruned_heights_are_reported_and_not_requested() {
     sim.wrong_hashes.insert((2, 10), "X".to_owned());
     sim.push(Record::Pruned {
         answer: PrunedAnswer::NotFound,
-        node: names(&[2]).concat(),
+        node: names(&[2]).concat().into(),
         query: Query::Headers,
         below: 11,
     });
@@ -245,7 +245,7 @@ fn a_node_that_hangs_after_its_restart_is_a_failure_of_the_chain() {
 fn a_node_is_not_blamed_while_its_supervisor_does_not_answer() {
     let mut sim = Sim::up(&plan(2));
     sim.push(Record::Supervisor {
-        node: names(&[0]).concat(),
+        node: names(&[0]).concat().into(),
         responds: false,
     });
     sim.mode[0] = Mode::Unreachable(RpcFailure::Refused);
@@ -336,7 +336,7 @@ fn a_command_must_succeed_under_its_fault() {
         command: CommandLine::Text("true".to_owned()),
         env: BTreeMap::new(),
         place: Place::Host { directory: ".".into() },
-        rpc_node: "validator-0".to_owned(),
+        rpc_node: "validator-0".into(),
         changes_data: false,
         operation: None,
         optional: false,
@@ -388,7 +388,7 @@ fn a_value_from_before_the_step_satisfies_nothing() {
     );
     let mut sim = Sim::up(&plan);
     sim.push(Record::Peers {
-        node: names(&[0]).concat(),
+        node: names(&[0]).concat().into(),
         sent: Ms(sim.at),
         count: 3,
         names: Vec::new(),
@@ -402,7 +402,7 @@ fn a_block_needs_a_parent_other_than_itself() {
     for (parent, state) in [("", Unchecked), ("B3", Failed)] {
         let mut sim = settled(&plan(1), 1000);
         sim.push(Record::Headers {
-            node: names(&[0]).concat(),
+            node: names(&[0]).concat().into(),
             sent: Ms(sim.at),
             headers: vec![Header {
                 height: 3,
@@ -454,7 +454,7 @@ fn pruning_does_not_waive_blocks_that_a_node_never_served() {
         sim.run(1000);
         sim.push(Record::Pruned {
             answer: PrunedAnswer::NotFound,
-            node: names(&[2]).concat(),
+            node: names(&[2]).concat().into(),
             query: Query::Headers,
             below,
         });

@@ -265,7 +265,7 @@ fn a_declared_quorum_needs_all_its_validators_and_no_full_node() {
 fn allowed_progress_covers_a_fault_only_until_a_step_ends_it() {
     let start = |nodes: &[usize]| Action::Start { nodes: names(nodes) };
     let expect_recovery = Action::Expect(Expect {
-        condition: Condition::Recovery { of: "f".to_owned() },
+        condition: Condition::Recovery { of: "f".into() },
         nodes: None,
         window: Window::Within(Ms::secs(5)),
         any_node: false,
@@ -294,9 +294,12 @@ fn an_allowed_halt_after_a_validator_change_lasts_until_the_next_change() {
     let change_power = |id: &str, power| {
         let validator = names(&[3]).concat();
         Action::Membership(Membership {
-            id: id.to_owned(),
+            id: id.into(),
             by: ChangeMethod::Request,
-            changes: vec![PowerChange { validator, power }],
+            changes: vec![PowerChange {
+                validator: validator.into(),
+                power,
+            }],
             through: names(&[0]),
             within: Ms::secs(10),
         })
@@ -309,8 +312,8 @@ fn an_allowed_halt_after_a_validator_change_lasts_until_the_next_change() {
     let mut sim = Sim::up(&plan);
     sim.began(lower);
     sim.push(Record::Membership {
-        id: "lower".to_owned(),
-        node: names(&[3]).concat(),
+        id: "lower".into(),
+        node: names(&[3]).concat().into(),
         power: 5,
         state: MembershipState::InForce { height: 2 },
     });

@@ -42,13 +42,9 @@ fn any_plan() -> Plan {
     let mut plan = plan(4);
     plan.with_fault("k", sample::KILL, &[1], FaultDuration::For(Ms(1000)));
     plan.with_split("p", &[&[0, 1], &[2, 3]]);
-    plan.with_expect(Condition::Halt { of: "p".to_owned() }, None, Window::For(Ms(500)));
+    plan.with_expect(Condition::Halt { of: "p".into() }, None, Window::For(Ms(500)));
     plan.with_heal("p");
-    plan.with_expect(
-        Condition::Recovery { of: "k".to_owned() },
-        None,
-        Window::Within(Ms(500)),
-    );
+    plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(500)));
     plan.with_expect(sample::series_in(BuiltinSeries::Lag, at_most(3)), None, Window::Never);
     plan.with_expect(sample::series_in(BuiltinSeries::Peers, at_least(3)), None, Window::Now);
     plan
@@ -250,7 +246,7 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
     };
     match kind {
         0 => Record::Sample(Sample {
-            node: name,
+            node: name.into(),
             sent,
             took: Ms(three),
             height: two,
@@ -261,30 +257,30 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
             chain: "c".to_owned(),
         }),
         1 => Record::Headers {
-            node: name,
+            node: name.into(),
             sent,
             headers: vec![header(two), header(three)],
         },
         2 => Record::AppState {
-            node: name,
+            node: name.into(),
             sent,
             height: two,
             hash: format!("S{}", three % 2),
         },
         3 => Record::RpcFailure {
-            node: name,
+            node: name.into(),
             sent,
             cause: RpcFailure::Timeout,
             detail: String::new(),
         },
         4 => Record::Validators {
-            node: name.clone(),
+            node: name.clone().into(),
             sent,
             height: three,
             powers: [(name, two), ("else".to_owned(), three)].into(),
         },
         5 => Record::Peers {
-            node: name,
+            node: name.into(),
             sent,
             count: two,
             names: Vec::new(),
@@ -294,9 +290,9 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
             interval: Ms(three),
         },
         7 => Record::Tx {
-            id: "t".to_owned(),
+            id: "t".into(),
             event: trialnet_model::record::TxEvent::Committed {
-                node: name,
+                node: name.into(),
                 height: two,
                 code: three,
             },
@@ -309,9 +305,9 @@ fn extreme_record(kind: usize, node: usize, [one, two, three]: [u64; 3]) -> Reco
                 FaultState::RevertVerified,
             ];
             Record::Fault {
-                id: if two % 2 == 0 { "k" } else { "p" }.to_owned(),
+                id: if two % 2 == 0 { "k" } else { "p" }.into(),
                 state: states[node % states.len()],
-                targets: vec![name],
+                targets: vec![name.into()],
                 detail: String::new(),
                 evidence: Vec::new(),
             }

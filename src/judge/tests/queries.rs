@@ -36,7 +36,7 @@ fn a_partition_separates_miners_from_its_start_and_is_injected_later() {
     let read = |sim: &Sim| {
         (
             sim.judge.view().may_be_separated(),
-            sim.judge.view().is_injected("split"),
+            sim.judge.view().is_injected(&"split".into()),
         )
     };
     assert_eq!(read(&sim), (false, false));
@@ -50,7 +50,7 @@ fn a_partition_separates_miners_from_its_start_and_is_injected_later() {
 fn the_chain_need_not_progress_while_a_required_validator_may_be_dead() {
     let mut sim = Sim::up(&plan(2));
     sim.push(Record::Supervisor {
-        node: names(&[0]).concat(),
+        node: names(&[0]).concat().into(),
         responds: false,
     });
     assert!(sim.judge.view().must_progress());

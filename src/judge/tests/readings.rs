@@ -66,7 +66,7 @@ fn poll(sim: &mut Sim, read: impl Fn(u64, usize) -> Reading) {
         for i in 0..4 {
             sim.push(Record::Reading {
                 step: 0,
-                node: format!("validator-{i}"),
+                node: format!("validator-{i}").into(),
                 reading: read(round, i),
                 took: Ms(0),
             });
@@ -90,7 +90,7 @@ fn conclude(mut sim: Sim) -> String {
     match sim.finish().findings.first() {
         Some(Finding { code, node, .. }) => node
             .iter()
-            .cloned()
+            .map(String::from)
             .chain([code.to_string()])
             .collect::<Vec<_>>()
             .join(" "),
@@ -385,7 +385,7 @@ fn never_waits_for_a_reading_from_after_the_last_step() {
         let read = |sim: &mut Sim, i: usize, errors, took| {
             sim.push(Record::Reading {
                 step: 0,
-                node: format!("validator-{i}"),
+                node: format!("validator-{i}").into(),
                 reading: value(errors),
                 took: Ms(took),
             });
@@ -431,7 +431,7 @@ fn the_condition_and_readings_of_another_step_are_ignored() {
     for (step, peers) in [(1, 3), (0, 2)] {
         sim.push(Record::Reading {
             step,
-            node: "validator-0".to_owned(),
+            node: "validator-0".into(),
             reading: value(peers),
             took: Ms(0),
         });

@@ -8,11 +8,7 @@ const GASPER: ConsensusModel = ConsensusModel::Gasper { slots_per_epoch: 4 };
 
 /// Adds a step that expects the recovery from the fault `f` within nine seconds.
 fn expect_recovery(plan: &mut Plan) -> usize {
-    plan.with_expect(
-        Condition::Recovery { of: "f".to_owned() },
-        None,
-        Window::Within(Ms(9000)),
-    )
+    plan.with_expect(Condition::Recovery { of: "f".into() }, None, Window::Within(Ms(9000)))
 }
 
 /// Asserts that a step is pending with a message that ends with `awaited`, or is met if nothing is awaited.
@@ -31,7 +27,7 @@ fn a_repetition_has_the_recovery_timeout_of_its_fault() {
     plan.timeouts.settle = Ms(1000);
     let step = plan.with_fault("f", sample::ISOLATE, &[3], FaultDuration::For(Ms(1000)));
     let fault = Fault {
-        id: "f.2".to_owned(),
+        id: "f.2".into(),
         ..plan.fault_mut(step).clone()
     };
     plan.repeats.push(Repeat {
@@ -91,7 +87,7 @@ fn only_a_validator_that_is_not_slowed_down_must_sign_to_recover() {
 
 fn report_peers(sim: &mut Sim, i: usize, count: u64) {
     sim.push(Record::Peers {
-        node: format!("validator-{i}"),
+        node: format!("validator-{i}").into(),
         sent: Ms(sim.at),
         count,
         names: Vec::new(),
@@ -123,7 +119,7 @@ fn a_recovered_node_is_not_syncing_and_has_peers() {
         sim.run(2000);
         assert_awaits(&sim.judge.step_outcome(recovery), Some(message));
         // The health check of an upgrade asks the same question.
-        let gate = sim.judge.view().gate_status("f", 0);
+        let gate = sim.judge.view().gate_status(&"f".into(), 0);
         assert!(matches!(&gate, crate::GateStatus::Waiting(_, text) if text.ends_with(message)));
 
         let mut stuck = sim.clone();

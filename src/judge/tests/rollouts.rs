@@ -105,7 +105,7 @@ fn a_rollout_of_a_version_changes_the_version_of_its_nodes() {
     let change = StepChange {
         change: Change::Apply(Vec::new()),
         group: Some(GroupState {
-            name: "validator".to_owned(),
+            name: "validator".into(),
             version: "2".to_owned(),
             replicas: 3,
         }),

@@ -104,7 +104,7 @@ fn a_proposal_that_has_not_passed_does_not_excuse_a_halt() {
         let mut sim = Sim::up(&plan);
         sim.began(step);
         sim.push(Record::Proposal {
-            id: "v2".to_owned(),
+            id: "v2".into(),
             plan: "v2".to_owned(),
             height: sim.tip,
             state,
@@ -122,7 +122,7 @@ fn a_node_without_voting_power_does_not_confirm_a_stall() {
     let mut sim = Sim::up(&plan);
     let last_polled = Ms(sim.at);
     sim.push(Record::Validators {
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         sent: last_polled,
         height: 2,
         powers: [("validator-0".to_owned(), 10), ("FOREIGN".to_owned(), 10)].into(),

@@ -66,7 +66,7 @@ fn saved_heights_must_be_read_unless_they_are_pruned() {
         if is_pruned {
             sim.push(Record::Pruned {
                 answer: PrunedAnswer::NotFound,
-                node: names(&[2]).concat(),
+                node: names(&[2]).concat().into(),
                 query: Query::Headers,
                 below: saved + 1,
             });

@@ -38,14 +38,17 @@ fn conclude(mut sim: Sim) -> (Verdict, Option<String>) {
     let report = sim.finish();
     (
         report.verdict,
-        report.findings.first().and_then(|finding| finding.node.clone()),
+        report
+            .findings
+            .first()
+            .and_then(|finding| finding.node.as_ref().map(String::from)),
     )
 }
 
 /// Lets a second pass, and records the memory of each node in MiB.
 fn measure(sim: &mut Sim, memory: impl Fn(usize) -> Option<f64>) {
     sim.run(1000);
-    let value = |i: usize| Some((format!("validator-{i}"), memory(i)? * MIB));
+    let value = |i: usize| Some((format!("validator-{i}").into(), memory(i)? * MIB));
     sim.push(Record::Usage {
         series: BuiltinSeries::Memory,
         took: Ms(1),

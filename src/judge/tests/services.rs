@@ -9,7 +9,7 @@ const SERVICE: usize = 4;
 
 fn plan_with_service(required_by: &[usize]) -> Plan {
     let service = Service {
-        name: names(&[SERVICE]).concat(),
+        name: names(&[SERVICE]).concat().into(),
         required_by: names(required_by),
         ..Service::default()
     };

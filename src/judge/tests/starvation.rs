@@ -9,7 +9,7 @@ pub(super) fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
         sim.run(1000);
         for node in names(nodes) {
             sim.push(Record::CpuWait {
-                node,
+                node: node,
                 component: "node".to_owned(),
                 wait: trialnet_model::record::CpuWait {
                     waited: Ms(800),
@@ -118,7 +118,7 @@ fn spinning_nodes_do_not_excuse_a_missed_expectation() {
             used_before: Ms(20),
         };
         sim.push(Record::CpuWait {
-            node: names(&[0]).concat(),
+            node: names(&[0]).concat().into(),
             component: "node".to_owned(),
             wait,
         });
@@ -134,7 +134,7 @@ fn a_load_that_starved_nodes_do_not_accept_or_commit_is_inconclusive() {
     for accepted in [0, 20] {
         let mut sim = Sim::up(&plan);
         sim.began(load);
-        (0..accepted).for_each(|_| sim.push(Record::Followed { id: id() }));
+        (0..accepted).for_each(|_| sim.push(Record::Followed { id: id().into() }));
         starve(&mut sim, &[0], 10);
         let counts = trialnet_model::record::load::LoadCounts {
             sent: 20,
@@ -142,7 +142,10 @@ fn a_load_that_starved_nodes_do_not_accept_or_commit_is_inconclusive() {
             refused: 20 - accepted,
             ..Default::default()
         };
-        sim.push(Record::Load { id: id(), counts });
+        sim.push(Record::Load {
+            id: id().into(),
+            counts,
+        });
         sim.ended(load);
         assert_only_finding(&sim.finish(), "evidence/starved", Class::Inconclusive, None);
     }
@@ -160,7 +163,7 @@ fn nodes_that_use_cpu_time_without_making_blocks_are_not_starved() {
         let mut sim = Sim::begin(&plan(4));
         // A wait during the start says nothing about the cost of a block.
         sim.push(Record::CpuWait {
-            node: names(&[0]).concat(),
+            node: names(&[0]).concat().into(),
             component: "node".to_owned(),
             wait: Default::default(),
         });
@@ -175,7 +178,7 @@ fn nodes_that_use_cpu_time_without_making_blocks_are_not_starved() {
                 used_before: Ms(used_before),
             };
             sim.push(Record::CpuWait {
-                node: names(&[0]).concat(),
+                node: names(&[0]).concat().into(),
                 component: "node".to_owned(),
                 wait,
             });
@@ -208,7 +211,7 @@ fn a_component_is_not_in_a_livelock_because_another_one_is_idle() {
                 used_before: Ms(used_before),
             };
             sim.push(Record::CpuWait {
-                node: names(&[0]).concat(),
+                node: names(&[0]).concat().into(),
                 component: component.to_owned(),
                 wait,
             });
@@ -220,7 +223,7 @@ fn a_component_is_not_in_a_livelock_because_another_one_is_idle() {
 /// Records that validator-0 has waited for a CPU, with the CPU time that it has used meanwhile and before.
 fn wait_for_cpu(sim: &mut Sim, waited: u64, used: u64, used_before: u64) {
     sim.push(Record::CpuWait {
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         component: "node".to_owned(),
         wait: trialnet_model::record::CpuWait {
             waited: Ms(waited),
@@ -379,10 +382,7 @@ fn the_host_limits_a_slow_load_if_nodes_wait_for_more_than_a_fifth_of_it() {
             accepted: 20,
             ..Default::default()
         };
-        sim.push(Record::Load {
-            id: "l".to_owned(),
-            counts,
-        });
+        sim.push(Record::Load { id: "l".into(), counts });
         sim.ended(step);
         assert_eq!(sim.report().load[0].limit, Some(limit));
     }

@@ -4,7 +4,7 @@ use super::*;
 
 fn record_forced_kill(sim: &mut Sim, i: usize) {
     sim.push(Record::ForcedKill {
-        node: names(&[i]).concat(),
+        node: names(&[i]).concat().into(),
     });
 }
 

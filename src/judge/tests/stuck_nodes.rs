@@ -81,7 +81,7 @@ fn only_a_fault_that_can_hinder_the_node_stops_its_timeout() {
 fn an_expectation_sets_the_time_to_recover_from_its_fault() {
     let mut plan = two_kills();
     let of = "f".to_owned();
-    let recovery = plan.with_expect(Condition::Recovery { of }, None, Window::Within(Ms(9000)));
+    let recovery = plan.with_expect(Condition::Recovery { of: of.into() }, None, Window::Within(Ms(9000)));
     let mut sim = syncing_after_restart(&plan);
     sim.began(recovery);
     sim.run(8000);

@@ -25,11 +25,7 @@ fn a_validator_behind_a_dead_sentry_may_lag_but_must_recover() {
             },
         );
         let lag = plan.with_expect(lag, None, Window::For(Ms(1000)));
-        let recovery = plan.with_expect(
-            Condition::Recovery { of: "f".to_owned() },
-            None,
-            Window::Within(Ms(12_000)),
-        );
+        let recovery = plan.with_expect(Condition::Recovery { of: "f".into() }, None, Window::Within(Ms(12_000)));
         let mut sim = Sim::up(&plan);
         sim.mode[3] = Mode::Stalled;
         sim.kill(kill, 4);
@@ -99,7 +95,7 @@ fn a_quorum_relies_on_a_node_only_once_it_has_discovered_its_peers() {
         let kill = plan.with_fault("f", sample::KILL, &[3], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.push(Record::Peers {
-            node: "validator-1".to_owned(),
+            node: "validator-1".into(),
             sent: Ms(sim.at),
             count,
             names: Vec::new(),

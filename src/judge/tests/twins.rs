@@ -31,7 +31,7 @@ fn start_twin(sim: &mut Sim) {
 fn commit_evidence(sim: &mut Sim, against: usize) {
     let (node, validator) = (names(&[1]).concat(), names(&[against]).concat());
     sim.push(Record::DoubleSign {
-        node,
+        node: node.into(),
         validator,
         height: 4,
         signed_height: 3,
@@ -84,7 +84,7 @@ fn expected_evidence_needs_a_tombstone_on_a_chain_that_jails() {
         }
         if is_tombstoned {
             sim.push(Record::Tombstoned {
-                validator: names(&[0]).concat(),
+                validator: names(&[0]).concat().into(),
                 slashed: "5 of 100 stake".into(),
             });
         }
@@ -178,14 +178,14 @@ fn a_node_may_double_sign_once_a_step_has_tampered_with_its_signing_state() {
     };
     let restore = |resets_signing_state| {
         Action::Snapshot(Snapshot {
-            id: id(),
+            id: id().into(),
             nodes: names(&[0]),
             restore: true,
             resets_signing_state,
         })
     };
     let corrupt = Action::CorruptFiles(Corrupt {
-        id: id(),
+        id: id().into(),
         nodes: names(&[0]),
         file: "state.json".to_owned(),
         bytes: 1,

@@ -21,7 +21,7 @@ fn upgrade(batches: &[&[usize]]) -> Upgrade {
         rollback: fault(format!("roll.back.{}", at + 1), nodes),
     };
     Upgrade {
-        id: "roll".to_owned(),
+        id: "roll".into(),
         to: "2".to_owned(),
         settings: Settings::default(),
         undoes: None,
@@ -63,8 +63,8 @@ impl Sim {
             self.version[i].clone_from(reported_version);
         }
         self.push(Record::Upgrade {
-            id: id.to_owned(),
-            node: format!("validator-{i}"),
+            id: id.into(),
+            node: format!("validator-{i}").into(),
             from: from.to_owned(),
             to: to.to_owned(),
             rollback,
@@ -129,7 +129,7 @@ impl Sim {
 
 /// Describes the gate's status for this goal height.
 fn gate(sim: &Sim, batch: &str, goal: u64) -> String {
-    match sim.judge.view().gate_status(batch, goal) {
+    match sim.judge.view().gate_status(&batch.into(), goal) {
         GateStatus::Passed(height) => format!("passed at {height}"),
         GateStatus::Exited(node) => format!("{node} ended"),
         GateStatus::Waiting(Some(node), _) => format!("waits for {node}"),
@@ -257,13 +257,13 @@ fn batches_pass_their_gates() {
     assert_eq!(gate(&sim, "roll.1", q + 1), "waits for growth");
     // Until the gate is passed, the upgrade explains any behavior of its node.
     assert!(!sim.judge.view().are_free(&names(&[0])) && sim.judge.view().are_free(&names(&[1, 2, 3])));
-    assert_eq!(sim.judge.view().upgraded_count("roll"), 0);
+    assert_eq!(sim.judge.view().upgraded_count(&"roll".into()), 0);
     sim.pass_gate(&[0], false);
     assert!(sim.judge.view().are_free(&names(&[0])));
     assert_eq!(
         (
-            sim.judge.view().upgraded_count("roll"),
-            sim.judge.view().upgraded_count("other")
+            sim.judge.view().upgraded_count(&"roll".into()),
+            sim.judge.view().upgraded_count(&"other".into())
         ),
         (1, 0)
     );
@@ -438,7 +438,7 @@ fn a_gate_applies_to_one_batch() {
         } else {
             sim.pass_gate(&[0], false);
         }
-        let over = ["roll.1", "roll.2", "cut"].map(|id| sim.judge.view().is_fault_over(id));
+        let over = ["roll.1", "roll.2", "cut"].map(|id| sim.judge.view().is_fault_over(&id.into()));
         assert_eq!(over, [true, false, false], "{fails}");
     }
 }
@@ -591,7 +591,7 @@ fn a_batch_keeps_all_its_nodes_while_some_of_them_restart() {
     sim.exit_with(0, 0);
     sim.fault("roll.1", FaultState::Planned);
     sim.push(Record::Fault {
-        id: "roll.1".to_owned(),
+        id: "roll.1".into(),
         state: FaultState::Injected,
         targets: names(&[0]),
         detail: String::new(),
@@ -635,7 +635,7 @@ fn a_running_node_has_halted_once_it_logs_the_halt_height() {
     ] {
         let mut sim = at_halt_height();
         sim.push(Record::Log {
-            node: "validator-1".to_owned(),
+            node: "validator-1".into(),
             component: "node".to_owned(),
             pattern: "FAILURE".to_owned(),
             line: line.to_owned(),
@@ -677,7 +677,7 @@ fn only_the_halt_at_a_planned_height_is_no_fatal_error() {
     ] {
         let mut sim = at_halt_height();
         sim.push(Record::Proposal {
-            id: "up".to_owned(),
+            id: "up".into(),
             plan: "v2".to_owned(),
             height: 13,
             state: ProposalState::Passed,
@@ -703,14 +703,14 @@ fn a_node_has_reached_an_upgrade_one_block_before_it_or_when_it_logs_the_halt() 
 fn the_height_of_a_plan_is_known_once_the_chain_has_reached_it() {
     let mut sim = Sim::up(&rolling(&[&[0]]));
     sim.push(Record::Proposal {
-        id: "roll".to_owned(),
+        id: "roll".into(),
         plan: "v2".to_owned(),
         height: 4,
         state: ProposalState::Passed,
     });
-    assert_eq!(sim.judge.view().upgrade_height("roll"), None);
+    assert_eq!(sim.judge.view().upgrade_height(&"roll".into()), None);
     sim.run(1000);
-    assert_eq!(sim.judge.view().upgrade_height("roll"), Some(4));
+    assert_eq!(sim.judge.view().upgrade_height(&"roll".into()), Some(4));
 }
 
 /// A node that reaches the halt height while it starts or syncs exits with an error, every time.
@@ -765,7 +765,7 @@ fn a_halt_for_a_plan_is_expected_until_the_nodes_own_upgrade() {
         plan.step(Some("roll"), Action::Upgrade(upgrade));
         let mut sim = Sim::up(&plan);
         sim.push(Record::Proposal {
-            id: "earlier".to_owned(),
+            id: "earlier".into(),
             plan: "v2".to_owned(),
             height: 2,
             state: ProposalState::Passed,
@@ -804,7 +804,7 @@ fn an_exit_at_the_height_of_a_plan_is_expected_if_the_node_is_upgraded_later() {
         plan.step(Some("roll"), Action::Upgrade(upgrade));
         let mut sim = Sim::up(&plan);
         sim.push(Record::Proposal {
-            id: "earlier".to_owned(),
+            id: "earlier".into(),
             plan: "v2".to_owned(),
             height: 1,
             state: ProposalState::Passed,
@@ -886,7 +886,7 @@ fn a_later_step_repairs_a_failed_batch() {
     ] {
         let mut plan = rolling(&[first]);
         let mut later = upgrade(&[&[0]]);
-        (later.id, later.batches[0].forward.id) = ("fix".to_owned(), "fix.1".to_owned());
+        (later.id, later.batches[0].forward.id) = ("fix".into(), "fix.1".into());
         plan.step(Some("fix"), Action::Upgrade(later));
         let mut sim = Sim::up(&plan);
         sim.stop_batch("roll.1", first, false);
@@ -927,7 +927,7 @@ fn a_passed_plan_excuses_a_halt_at_its_height() {
         plan.step(Some("roll"), Action::Upgrade(upgrade));
         let mut sim = Sim::up(&plan);
         sim.push(Record::Proposal {
-            id: id.to_owned(),
+            id: id.into(),
             plan: "v2".to_owned(),
             height,
             state: ProposalState::Passed,
@@ -964,8 +964,8 @@ fn a_passed_plan_excuses_a_halt_at_its_height() {
 fn voting_power_moves_with_the_key() {
     let mut upgrade = upgrade(&[&[3, 4]]);
     upgrade.keys = Some(KeyMove {
-        from: "validator-3".to_owned(),
-        to: "validator-4".to_owned(),
+        from: "validator-3".into(),
+        to: "validator-4".into(),
         power: 10,
     });
     let mut plan = plan(5);
@@ -974,9 +974,13 @@ fn voting_power_moves_with_the_key() {
     let mut sim = Sim::up(&plan);
     // The reported set names each key after its original node.
     let tell = |sim: &mut Sim, height| {
-        let powers = names(&[0, 1, 2, 3, 4]).into_iter().zip([10, 10, 10, 10, 0]).collect();
+        let powers = names(&[0, 1, 2, 3, 4])
+            .into_iter()
+            .map(String::from)
+            .zip([10, 10, 10, 10, 0])
+            .collect();
         sim.push(Record::Validators {
-            node: "validator-0".to_owned(),
+            node: "validator-0".into(),
             sent: Ms(sim.at),
             height,
             powers,

@@ -33,7 +33,7 @@ fn report_audit(mut sim: Sim, audit: impl IntoIterator<Item = WorkloadEvent>) ->
     sim.push(Record::Phase(Phase::Settling));
     sim.run(6000);
     sim.audit();
-    let events = [WorkloadEvent::Acknowledged(FIRST, names(&[0]).concat())]
+    let events = [WorkloadEvent::Acknowledged(FIRST, names(&[0]).concat().into())]
         .into_iter()
         .chain(audit)
         .collect();
@@ -53,7 +53,7 @@ fn judge_audit(audit: impl IntoIterator<Item = WorkloadEvent>) -> Vec<&'static s
 
 fn read_back(node: usize, lost: bool) -> WorkloadEvent {
     WorkloadEvent::ReadBack {
-        node: names(&[node]).concat(),
+        node: names(&[node]).concat().into(),
         lost: lost.then(|| "key".to_owned()).into_iter().collect(),
     }
 }
@@ -76,7 +76,7 @@ fn report_transfers(executed: &[(Operation, bool)], changes: &[(i128, i128)]) ->
             spent: Tokens(spent),
             received: Tokens(received),
         };
-        WorkloadEvent::Balances(names(&[node]).concat(), vec![change])
+        WorkloadEvent::Balances(names(&[node]).concat().into(), vec![change])
     });
     report_audit(start_load(plan(4)), [ledger].into_iter().chain(balances))
 }
@@ -101,9 +101,12 @@ fn every_node_must_return_every_acknowledged_write() {
 
 #[test]
 fn unreadable_state_is_lost_only_if_the_node_has_served_it() {
-    let unreadable = WorkloadEvent::Unreadable(names(&[3]).concat(), "missing trie node".to_owned());
+    let unreadable = WorkloadEvent::Unreadable(names(&[3]).concat().into(), "missing trie node".to_owned());
     for (serving, code) in [(3, "safety/history-lost"), (0, "evidence/not-evaluated")] {
-        let events = [WorkloadEvent::Served(names(&[serving]).concat()), unreadable.clone()];
+        let events = [
+            WorkloadEvent::Served(names(&[serving]).concat().into()),
+            unreadable.clone(),
+        ];
         let others = (0..3).map(|node| read_back(node, false));
         assert_eq!(judge_audit(others.chain(events)), [code]);
     }
@@ -151,10 +154,10 @@ fn a_violation_describes_the_transfers_and_the_range_of_fees() {
 #[test]
 fn the_report_counts_the_requests_and_has_no_throughput() {
     let sent = [Submission::Accepted, Submission::Rejected, Submission::Accepted]
-        .map(|submission| WorkloadEvent::Sent(FIRST, names(&[0]).concat(), submission));
+        .map(|submission| WorkloadEvent::Sent(FIRST, names(&[0]).concat().into(), submission));
     let audit = sent.into_iter().chain((0..4).map(|node| read_back(node, false)));
     let sim = start_load(plan(4));
-    assert!(LoadView::find(sim.judge.view(), "l").is_none());
+    assert!(LoadView::find(sim.judge.view(), &"l".into()).is_none());
     let report = report_audit(sim, audit);
     assert_eq!(
         extent(&report, "workload"),

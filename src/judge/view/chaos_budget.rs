@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use trialnet_model::quorum::ExpectedLiveness;
-use trialnet_model::{Chaos, Ms, Targets, quorum};
+use trialnet_model::{Chaos, Ms, StepId, Targets, quorum};
 
 use crate::effects::effects_of;
 use crate::view::faults::FaultId;
@@ -16,7 +16,7 @@ impl QuorumCalculator<'_> {
     ///
     /// The fault must not share a node with another fault, exceed `max_targets`, or risk a halt. A reverted fault
     /// counts as active until its targets have caught up or its recovery timeout has expired.
-    pub(crate) fn budget_conflict(&self, id: &str) -> Option<String> {
+    pub(crate) fn budget_conflict(&self, id: &StepId) -> Option<String> {
         let chaos = self.run.plan().chaos.as_ref()?;
         let tracked = self.faults.find(id)?;
         let targets: BTreeSet<NodeId> = to_node_ids(self.run.plan().affected_nodes(tracked.fault()));

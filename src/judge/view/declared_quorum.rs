@@ -6,7 +6,7 @@
 use trialnet_model::codes::FindingCode;
 use trialnet_model::codes::scenario::CONTRADICTION;
 use trialnet_model::fault::timeline::{FaultTimeline, Point};
-use trialnet_model::{Action, Condition, Finality, Plan, Step};
+use trialnet_model::{Action, Condition, Finality, Plan, Step, StepId};
 
 use crate::view::run::Run;
 
@@ -23,7 +23,7 @@ pub(crate) fn expects_no_quorum(step: &Step) -> bool {
 
 /// Returns the index of a step that declares the quorum lost through a fault or validator change whose ID `is_active`,
 /// or that allows a stall during such a fault.
-pub(crate) fn find_declared_halt(run: &Run, is_active: impl Fn(&str) -> bool) -> Option<usize> {
+pub(crate) fn find_declared_halt(run: &Run, is_active: impl Fn(&StepId) -> bool) -> Option<usize> {
     let plan = run.plan();
     if let Some(step) = run
         .allowing_steps()
@@ -38,7 +38,7 @@ pub(crate) fn find_declared_halt(run: &Run, is_active: impl Fn(&str) -> bool) ->
         let is_cause_active = match step.expected_halt() {
             Some(cause) => is_active(cause),
             // A stall of finality does not name its fault.
-            None => unhealed_faults(plan, step).last().is_some_and(|cause| is_active(cause)),
+            None => unhealed_faults(plan, step).last().is_some_and(&is_active),
         };
         if is_cause_active {
             return Some(step.index);
@@ -71,7 +71,7 @@ pub(crate) fn describe_waiver(step: &Step) -> String {
 }
 
 /// Returns the IDs of the faults that may be active when `step` starts, in step order.
-fn unhealed_faults(plan: &Plan, step: &Step) -> Vec<String> {
+fn unhealed_faults(plan: &Plan, step: &Step) -> Vec<StepId> {
     let timeline = FaultTimeline::before(plan, step);
     let active = timeline.active_at(Point::before(step.index));
     active.map(|lifetime| lifetime.fault.id.clone()).collect()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use trialnet_model::record::{Record, TxEvent};
-use trialnet_model::{Action, Condition, Expect, Ms, StartCondition, Step, Window};
+use trialnet_model::{Action, Condition, Expect, Ms, StartCondition, Step, StepId, Window};
 
 use crate::view::View;
 use crate::view::steps::StepTrack;
@@ -16,7 +16,7 @@ const MAX_IDLE_PERIODS: usize = 4096;
 pub(crate) struct Demand {
     /// The `tx` steps whose transaction a node has accepted, and that no block has followed, each with the quorum
     /// height at its acceptance.
-    pending_txs: BTreeMap<String, u64>,
+    pending_txs: BTreeMap<StepId, u64>,
     /// The quorum height when the run last waited for blocks, until a block follows. Otherwise a stall that has begun
     /// during a step would go unnoticed after it.
     awaited_at: Option<u64>,
@@ -155,7 +155,7 @@ impl View {
         }
     }
 
-    fn track_tx(&mut self, id: &str, event: &TxEvent) {
+    fn track_tx(&mut self, id: &StepId, event: &TxEvent) {
         let queries = self.run.plan().network.queries();
         match event {
             // If the response comes only with the commit, the transaction is never pending.

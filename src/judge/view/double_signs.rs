@@ -23,7 +23,7 @@ pub(crate) struct DoubleSignTrack {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DoubleSigns {
     /// By the name of the node that has the validator's key, or else by its address.
-    by_validator: BTreeMap<String, DoubleSignTrack>,
+    by_validator: BTreeMap<NodeName, DoubleSignTrack>,
 }
 
 impl DoubleSigns {
@@ -45,7 +45,7 @@ impl DoubleSigns {
             return None;
         }
         let node = nodes.id_of(validator).map(|node_id| nodes[node_id].key_holder());
-        let name = node.map_or(validator, |node_id| nodes[node_id].name()).to_owned();
+        let name = NodeName::from(node.map_or(validator, |node_id| nodes[node_id].name()));
         let observed = format!("block {height} proves that {name} signed conflicting votes at height {signed_height}");
         let known = &mut self.by_validator.entry(name).or_default().evidence;
         if known.is_some() {
@@ -55,7 +55,7 @@ impl DoubleSigns {
         Some(Change::DoubleSign(node, observed))
     }
 
-    pub(super) fn on_tombstone(&mut self, validator: &str, slashed: &str) {
+    pub(super) fn on_tombstone(&mut self, validator: &NodeName, slashed: &str) {
         self.by_validator.entry(validator.to_owned()).or_default().slashed = Some(slashed.to_owned());
     }
 

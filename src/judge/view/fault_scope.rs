@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::quorum::NetworkModel;
-use trialnet_model::{Action, Condition, FaultDuration, Step, Window};
+use trialnet_model::{Action, Condition, FaultDuration, Step, StepId, Window};
 
 use crate::effects::in_flight_blocks;
 use crate::view::chain::Chain;
@@ -23,7 +23,7 @@ use crate::view::steps::Steps;
 #[derive(Clone, Debug)]
 pub(crate) struct FaultScope {
     /// The IDs of the faults that must stay active. For a repeated fault, any active repetition counts.
-    ids: Vec<String>,
+    ids: Vec<StepId>,
     /// Whether the expectation counts blocks, which add up over the repetitions of a fault.
     accumulates: bool,
     /// The quorum height at the last update of `blocks`, so that no block is counted twice.
@@ -33,7 +33,7 @@ pub(crate) struct FaultScope {
 }
 
 impl FaultScope {
-    pub(crate) fn ids(&self) -> &[String] {
+    pub(crate) fn ids(&self) -> &[StepId] {
         &self.ids
     }
 
@@ -71,7 +71,7 @@ impl FaultScope {
 #[derive(Clone, Debug)]
 pub(crate) struct Overlap {
     /// The IDs of the faults.
-    ids: Vec<String>,
+    ids: Vec<StepId>,
     /// The quorum height at the last update of `blocks`.
     cursor: u64,
     /// The number of blocks committed while any of the faults kept its targets down.
@@ -79,7 +79,7 @@ pub(crate) struct Overlap {
 }
 
 impl Overlap {
-    pub(crate) fn ids(&self) -> &[String] {
+    pub(crate) fn ids(&self) -> &[StepId] {
         &self.ids
     }
 
@@ -177,7 +177,7 @@ impl FaultScopes {
         self.by_step.insert(step, scope);
     }
 
-    fn begin_overlap(&mut self, chain: &Chain, step: usize, ids: Vec<String>) {
+    fn begin_overlap(&mut self, chain: &Chain, step: usize, ids: Vec<StepId>) {
         if !ids.is_empty() {
             let cursor = chain.quorum_height();
             self.overlaps.insert(step, Overlap { ids, cursor, blocks: 0 });
@@ -213,10 +213,9 @@ impl FaultScopes {
     }
 
     /// Returns the ID of a fault that has ended, although the expectation of `step` had to be met during it.
-    pub(crate) fn find_ended_fault(&self, run: &Run, faults: &Faults, step: usize) -> Option<&str> {
+    pub(crate) fn find_ended_fault(&self, run: &Run, faults: &Faults, step: usize) -> Option<&StepId> {
         let scope = self.get(step)?;
-        let ended = scope.ids.iter().find(|id| faults.has_ended(run, id, scope.accumulates));
-        ended.map(String::as_str)
+        scope.ids.iter().find(|id| faults.has_ended(run, id, scope.accumulates))
     }
 }
 

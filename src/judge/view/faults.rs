@@ -8,7 +8,7 @@ use std::ops::Index;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::quorum::Effect;
-use trialnet_model::{Action, Ms, NodeName};
+use trialnet_model::{Action, Ms, NodeName, StepId};
 
 use crate::effects::effects_of;
 use crate::view::chain::Chain;
@@ -28,7 +28,7 @@ pub(crate) struct FaultId(usize);
 pub(crate) struct Faults {
     tracks: Vec<FaultTrack>,
     /// The faults that each ID [matches](FaultTrack::matches_id).
-    by_id: BTreeMap<String, Vec<FaultId>>,
+    by_id: BTreeMap<StepId, Vec<FaultId>>,
     /// The faults of each step.
     by_step: BTreeMap<usize, Vec<FaultId>>,
     /// The faults that are [current](FaultTrack::is_current).
@@ -38,7 +38,7 @@ pub(crate) struct Faults {
     /// The faults that have had no effect, or that could not be reverted.
     invalid: BTreeSet<FaultId>,
     /// The IDs whose recovery timeout an `expect.recovery` has set.
-    with_recovery_step: BTreeSet<String>,
+    with_recovery_step: BTreeSet<StepId>,
 }
 
 impl Index<FaultId> for Faults {
@@ -75,11 +75,11 @@ impl Faults {
     }
 
     /// Returns the fault that the plan and the records call `id`.
-    pub(crate) fn find(&self, id: &str) -> Option<&FaultTrack> {
-        self.repetitions(id).find(|tracked| tracked.fault.id == id)
+    pub(crate) fn find(&self, id: &StepId) -> Option<&FaultTrack> {
+        self.repetitions(id).find(|tracked| tracked.fault.id == *id)
     }
 
-    pub(crate) fn id_of(&self, id: &str) -> Option<FaultId> {
+    pub(crate) fn id_of(&self, id: &StepId) -> Option<FaultId> {
         self.find(id).map(FaultTrack::id)
     }
 
@@ -90,12 +90,12 @@ impl Faults {
     }
 
     /// Returns every injection of the fault `id`: the first one and all repetitions.
-    pub(crate) fn repetitions(&self, id: &str) -> impl DoubleEndedIterator<Item = &FaultTrack> {
+    pub(crate) fn repetitions(&self, id: &StepId) -> impl DoubleEndedIterator<Item = &FaultTrack> {
         self.by_id.get(id).into_iter().flatten().map(|fault| &self[*fault])
     }
 
     /// Returns every injection of the fault `id`, including repetitions, unless it was skipped.
-    pub(crate) fn series(&self, id: &str) -> Vec<FaultId> {
+    pub(crate) fn series(&self, id: &StepId) -> Vec<FaultId> {
         let injections = self.repetitions(id).filter(|tracked| tracked.skipped.is_none());
         injections.map(FaultTrack::id).collect()
     }
@@ -118,14 +118,14 @@ impl Faults {
     }
 
     /// Returns the currently active injection of the fault `id`, which may be a repetition; `None` if none is active.
-    pub(super) fn active_repetition(&self, run: &Run, id: &str) -> Option<&FaultTrack> {
+    pub(super) fn active_repetition(&self, run: &Run, id: &StepId) -> Option<&FaultTrack> {
         self.current()
             .find(|tracked| tracked.matches_id(id) && tracked.is_active(run.now()))
     }
 
     /// Whether the fault `id` has ended. For an expectation that `accumulates`, a repeated fault has not ended while
     /// further repetitions are scheduled.
-    pub(super) fn has_ended(&self, run: &Run, id: &str, accumulates: bool) -> bool {
+    pub(super) fn has_ended(&self, run: &Run, id: &StepId, accumulates: bool) -> bool {
         if accumulates && self.repetitions(id).any(FaultTrack::is_pending_repeat) {
             return false;
         }
@@ -138,14 +138,14 @@ impl Faults {
     }
 
     /// Returns the IDs of the active faults.
-    pub(crate) fn active_ids(&self) -> Vec<String> {
+    pub(crate) fn active_ids(&self) -> Vec<StepId> {
         let active = self.current().filter(|tracked| tracked.is_declared());
         active.map(|tracked| tracked.fault.id.clone()).collect()
     }
 
     /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.
-    pub(crate) fn is_over(&self, id: &str) -> bool {
-        let mut tracks = self.repetitions(id).filter(|tracked| tracked.fault.id == id);
+    pub(crate) fn is_over(&self, id: &StepId) -> bool {
+        let mut tracks = self.repetitions(id).filter(|tracked| tracked.fault.id == *id);
         tracks.all(|tracked| tracked.revert_verified.is_some() || tracked.has_failed() || tracked.skipped.is_some())
     }
 

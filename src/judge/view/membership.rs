@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::record::Sample;
-use trialnet_model::{Action, Ms, Tx, TxBody};
+use trialnet_model::{Action, Ms, StepId, Tx, TxBody};
 
 use crate::text::join_list;
 use crate::view::faults::Faults;
@@ -41,7 +41,7 @@ impl Memberships {
     pub(super) fn on_applied(
         &mut self,
         run: &Run,
-        id: &str,
+        id: &StepId,
         node: NodeId,
         power: u64,
         height: u64,
@@ -90,7 +90,7 @@ impl Memberships {
         &'a self,
         run: &Run,
         faults: &'a Faults,
-        id: &str,
+        id: &StepId,
     ) -> Option<(&'a HaltBaseline, Option<Ms>)> {
         if let Some(tracked) = faults.find(id) {
             return Some((tracked.halt_baseline()?, tracked.certain_until()));

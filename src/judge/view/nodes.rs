@@ -57,7 +57,7 @@ pub(super) fn peers_of<'a>(
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeTrack {
     id: NodeId,
-    name: String,
+    name: NodeName,
     is_started_by_fault: bool,
     /// Whether the node only tells other nodes about their peers.
     is_seed: bool,
@@ -80,7 +80,7 @@ pub(crate) struct NodeTrack {
 }
 
 impl NodeTrack {
-    fn new(plan: &Plan, id: NodeId, name: &str) -> Self {
+    fn new(plan: &Plan, id: NodeId, name: &NodeName) -> Self {
         let node = plan.network.nodes.get(id.0);
         Self {
             id,
@@ -197,7 +197,7 @@ impl NodeTrack {
 #[derive(Clone, Debug)]
 pub(crate) struct Nodes {
     tracks: Vec<NodeTrack>,
-    by_name: HashMap<String, NodeId>,
+    by_name: HashMap<NodeName, NodeId>,
     /// The number of `tracks` that are not services.
     node_count: usize,
 }
@@ -275,7 +275,7 @@ impl Nodes {
     /// `original` node, even after a step has moved the key, and an unknown key under its address.
     fn key_holder_name(&self, original: &str) -> String {
         match self.find(original) {
-            Some(node) => self[node.key_holder].name.clone(),
+            Some(node) => self[node.key_holder].name.to_string(),
             None => original.to_owned(),
         }
     }

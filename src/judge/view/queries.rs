@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::InfraCode;
-use trialnet_model::{Invariant, Ms, NodeName};
+use trialnet_model::{Invariant, Ms, NodeName, StepId};
 
 use crate::text::join_list;
 use crate::view::View;
@@ -39,7 +39,7 @@ impl View {
 
     /// Returns the responding node with the greatest height; `None` if all that respond lag behind the chain.
     #[must_use]
-    pub fn highest_responding_node(&self) -> Option<String> {
+    pub fn highest_responding_node(&self) -> Option<NodeName> {
         // The polls of two nodes may be a block apart.
         let least = self.chain.max_height().saturating_sub(1);
         let current = self
@@ -53,7 +53,7 @@ impl View {
 
     /// Returns the height of the upgrade plan that the step with this `id` has passed, once the chain has reached it.
     #[must_use]
-    pub fn upgrade_height(&self, id: &str) -> Option<u64> {
+    pub fn upgrade_height(&self, id: &StepId) -> Option<u64> {
         self.upgrades.reached().get(id).copied()
     }
 
@@ -101,7 +101,7 @@ impl View {
 
     /// Whether a fault is finished: its revert was verified, it failed, or it was skipped.
     #[must_use]
-    pub fn is_fault_over(&self, id: &str) -> bool {
+    pub fn is_fault_over(&self, id: &StepId) -> bool {
         self.faults.is_over(id)
     }
 
@@ -119,13 +119,13 @@ impl View {
 
     /// Returns the number of nodes that the upgrade `id` has upgraded and that have passed their health check.
     #[must_use]
-    pub fn upgraded_count(&self, id: &str) -> usize {
+    pub fn upgraded_count(&self, id: &StepId) -> usize {
         self.upgrades.upgraded_count(&self.run, id)
     }
 
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
     #[must_use]
-    pub fn stale_tx(&self, id: &str, node: &str) -> Option<String> {
+    pub fn stale_tx(&self, id: &StepId, node: &str) -> Option<String> {
         self.txs.stale_tx(&self.nodes, id, node)
     }
 
@@ -138,14 +138,14 @@ impl View {
 
     /// Returns why the chaos fault `id` must not be injected now; `None` if injecting it is safe.
     #[must_use]
-    pub fn budget_conflict(&self, id: &str) -> Option<String> {
+    pub fn budget_conflict(&self, id: &StepId) -> Option<String> {
         self.calculator().budget_conflict(id)
     }
 
     /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
     /// height has reached `goal`.
     #[must_use]
-    pub fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
+    pub fn gate_status(&self, id: &StepId, goal: u64) -> GateStatus {
         self.recovery().gate_status(id, goal)
     }
 
@@ -373,7 +373,7 @@ impl View {
 
     /// Whether the backend has finished injecting the fault `id`.
     #[must_use]
-    pub fn is_injected(&self, id: &str) -> bool {
+    pub fn is_injected(&self, id: &StepId) -> bool {
         self.faults.find(id).is_some_and(|tracked| tracked.injected().is_some())
     }
 

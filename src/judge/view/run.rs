@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use trialnet_model::codes::InfraCode;
 use trialnet_model::record::{Phase, Record};
-use trialnet_model::{Action, Capability, Expect, Invariant, Ms, Network, Plan, Step};
+use trialnet_model::{Action, Capability, Expect, Invariant, Ms, Network, Plan, Step, StepId};
 
 /// The plan, when each phase of the run began, and the conditions that affect the whole run.
 #[derive(Clone, Debug, Default)]
@@ -13,7 +13,7 @@ pub(crate) struct Run {
     /// The judge's only copy of the plan.
     plan: Arc<Plan>,
     /// The index of each `load` step, by ID.
-    load_steps: BTreeMap<String, usize>,
+    load_steps: BTreeMap<StepId, usize>,
     /// The indices of the steps that have an `allow` key.
     allowing_steps: Vec<usize>,
     is_full_mesh: bool,
@@ -233,17 +233,17 @@ impl Run {
         self.expectation(step).is_some()
     }
 
-    pub(super) fn membership_step(&self, id: &str) -> Option<usize> {
-        let (step, _) = self.plan.memberships().find(|(_, membership)| membership.id == id)?;
+    pub(super) fn membership_step(&self, id: &StepId) -> Option<usize> {
+        let (step, _) = self.plan.memberships().find(|(_, membership)| membership.id == *id)?;
         Some(step.index)
     }
 
-    pub(super) fn load_step(&self, id: &str) -> Option<usize> {
+    pub(super) fn load_step(&self, id: &StepId) -> Option<usize> {
         self.load_steps.get(id).copied()
     }
 
-    pub(crate) fn upgrade_step(&self, id: &str) -> Option<usize> {
-        let (step, _) = self.plan.upgrades().find(|(_, upgrade)| upgrade.id == id)?;
+    pub(crate) fn upgrade_step(&self, id: &StepId) -> Option<usize> {
+        let (step, _) = self.plan.upgrades().find(|(_, upgrade)| upgrade.id == *id)?;
         Some(step.index)
     }
 

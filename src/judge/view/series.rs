@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use trialnet_model::record::load::Latencies;
 use trialnet_model::record::{Phase, Record};
 use trialnet_model::series::{BuiltinSeries, Statistic, Statistics};
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Ms, NodeName, StepId};
 
 use self::block_times::{BlockTimes, Intervals};
 use crate::view::View;
@@ -192,7 +192,7 @@ impl SeriesTracks {
         }
     }
 
-    fn add_load_block(&mut self, view: &View, id: &str, at: Ms, latencies: &Latencies) {
+    fn add_load_block(&mut self, view: &View, id: &StepId, at: Ms, latencies: &Latencies) {
         let Some(step) = view.run.load_step(id) else {
             return;
         };

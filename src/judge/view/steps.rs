@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
 use trialnet_model::record::{Record, StepState};
-use trialnet_model::{Action, Condition, Finality, Ms, Plan, Step, Window};
+use trialnet_model::{Action, Condition, Finality, Ms, Plan, Step, StepId, Window};
 
 use crate::view::chain::Chain;
 use crate::view::load::LoadTrack;
@@ -143,7 +143,7 @@ impl Steps {
     }
 
     /// Updates the transaction counts or the commit latencies of the `load` step with this `id`.
-    pub(super) fn on_load(&mut self, run: &Run, id: &str, record: &Record) {
+    pub(super) fn on_load(&mut self, run: &Run, id: &StepId, record: &Record) {
         if let Some(step) = run.load_step(id) {
             self.tracks[step].load.apply(run.plan(), run.now(), record);
         }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use trialnet_model::Ms;
 use trialnet_model::record::TxEvent;
+use trialnet_model::{Ms, StepId};
 
 use crate::condition_state::ConditionState;
 use crate::text::join_list;
@@ -58,23 +58,23 @@ impl TxTrack {
 /// The transactions of the `tx` steps.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Txs {
-    by_id: BTreeMap<String, TxTrack>,
+    by_id: BTreeMap<StepId, TxTrack>,
 }
 
 impl Txs {
-    pub(crate) const fn by_id(&self) -> &BTreeMap<String, TxTrack> {
+    pub(crate) const fn by_id(&self) -> &BTreeMap<StepId, TxTrack> {
         &self.by_id
     }
 
     /// Records that a tracked transaction of the load `id` has succeeded, so that an earlier failure is not the last.
-    pub(super) fn on_load_commit(&mut self, id: &str) {
+    pub(super) fn on_load_commit(&mut self, id: &StepId) {
         if let Some(tx) = self.by_id.get_mut(id) {
             tx.failure = None;
         }
     }
 
     /// Records that the transaction of the step `id` was accepted, rejected, committed or lost by a node.
-    pub(super) fn on_event(&mut self, nodes: &Nodes, id: &str, event: &TxEvent) -> Option<Change> {
+    pub(super) fn on_event(&mut self, nodes: &Nodes, id: &StepId, event: &TxEvent) -> Option<Change> {
         let tx = self.by_id.entry(id.to_owned()).or_default();
         match event {
             TxEvent::Accepted { hash, .. } => {
@@ -128,7 +128,7 @@ impl Txs {
     }
 
     /// Returns the hash of a transaction if the node has restarted since it reported the commit.
-    pub(crate) fn stale_tx(&self, nodes: &Nodes, id: &str, node: &str) -> Option<String> {
+    pub(crate) fn stale_tx(&self, nodes: &Nodes, id: &StepId, node: &str) -> Option<String> {
         let tx = self.by_id.get(id)?;
         if !tx.stale.contains(&nodes.id_of(node)?) {
             return None;
@@ -137,7 +137,7 @@ impl Txs {
     }
 
     /// Returns whether `node` has committed the transaction of the step `of`; `None` if its lookups fail.
-    pub(crate) fn check(&self, of: &str, node: NodeId) -> Option<ConditionState> {
+    pub(crate) fn check(&self, of: &StepId, node: NodeId) -> Option<ConditionState> {
         let Some(tx) = self.by_id.get(of) else {
             return Some(ConditionState::Fails);
         };
@@ -157,7 +157,7 @@ impl Txs {
         Some(ConditionState::Fails)
     }
 
-    pub(crate) fn describe(&self, nodes: &Nodes, of: &str, listed: &[NodeId]) -> String {
+    pub(crate) fn describe(&self, nodes: &Nodes, of: &StepId, listed: &[NodeId]) -> String {
         let Some(tx) = self.by_id.get(of) else {
             return format!("\"{of}\" was not sent");
         };

@@ -6,7 +6,7 @@ use trialnet_model::plan::upgrade::{KeyMove, Upgrade};
 use trialnet_model::record::UpgradeState;
 use trialnet_model::record::release::ReleaseNote;
 use trialnet_model::verdict::{MixedReport, MoveReport, UpgradeReport};
-use trialnet_model::{Ms, NodeName};
+use trialnet_model::{Ms, NodeName, StepId};
 
 use crate::text::join_list;
 use crate::view::chain::Chain;
@@ -20,12 +20,12 @@ const MIN_MIXED_TIME: Ms = Ms(100);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Upgrades {
     /// Passed upgrade proposals whose height has not been reached, as (step ID, height).
-    proposals: Vec<(String, u64)>,
+    proposals: Vec<(StepId, u64)>,
     /// The heights of the passed proposals that the chain has reached.
-    reached: BTreeMap<String, u64>,
+    reached: BTreeMap<StepId, u64>,
     nodes: Vec<NodeUpgrade>,
     /// The release notes by step ID.
-    releases: BTreeMap<String, ReleaseNote>,
+    releases: BTreeMap<StepId, ReleaseNote>,
     /// Whether an upgrade has begun, or a controller has rolled out a version.
     changes_versions: bool,
     /// The periods during an upgrade in which the network ran more than one version.
@@ -104,7 +104,7 @@ impl Upgrades {
         upgrades.all(|last| last.is_some_and(|last| self.nodes[last].report.gated_ms.is_some()))
     }
 
-    pub(super) fn on_release(&mut self, id: &str, note: &ReleaseNote) {
+    pub(super) fn on_release(&mut self, id: &StepId, note: &ReleaseNote) {
         self.releases.insert(id.to_owned(), note.clone());
     }
 
@@ -151,13 +151,13 @@ impl Upgrades {
     }
 
     /// Records that the upgrade proposal of the step `id` has passed.
-    pub(super) fn on_proposal_passed(&mut self, id: &str, height: u64) {
+    pub(super) fn on_proposal_passed(&mut self, id: &StepId, height: u64) {
         self.proposals.push((id.to_owned(), height));
     }
 
     /// Notes the passed proposals whose height the chain has now reached. Returns the fault IDs of their upgrades,
     /// which account for the resulting halt.
-    pub(super) fn take_reached_plans(&mut self, run: &Run, chain: &Chain) -> Vec<String> {
+    pub(super) fn take_reached_plans(&mut self, run: &Run, chain: &Chain) -> Vec<StepId> {
         let reached = self
             .proposals
             .extract_if(.., |(_, height)| *height <= chain.max_height());
@@ -173,12 +173,12 @@ impl Upgrades {
         halted
     }
 
-    pub(crate) const fn reached(&self) -> &BTreeMap<String, u64> {
+    pub(crate) const fn reached(&self) -> &BTreeMap<StepId, u64> {
         &self.reached
     }
 
     /// Returns the step of the upgrade `id`, and when its latest upgrade or rollback of `node` began.
-    pub(crate) fn begun(&self, run: &Run, id: &str, node: NodeId, rollback: bool) -> Option<(usize, Ms)> {
+    pub(crate) fn begun(&self, run: &Run, id: &StepId, node: NodeId, rollback: bool) -> Option<(usize, Ms)> {
         let step = run.upgrade_step(id)?;
         Some((step, self.nodes[self.last_upgrade(step, node, rollback)?].begun))
     }
@@ -190,7 +190,7 @@ impl Upgrades {
     }
 
     /// Returns the number of nodes that the upgrade `id` has upgraded and that have passed their health check.
-    pub(crate) fn upgraded_count(&self, run: &Run, id: &str) -> usize {
+    pub(crate) fn upgraded_count(&self, run: &Run, id: &StepId) -> usize {
         let Some(step) = run.upgrade_step(id) else { return 0 };
         let passed = self
             .move_reports(step)

@@ -84,13 +84,13 @@ impl Deletions {
     }
 
     /// Marks the current pod of `node` as one that a step may delete, so that its deletion is not reported as an error.
-    pub(crate) fn expect_current(&self, node: &str) {
+    pub(crate) fn expect_current(&self, node: &NodeName) {
         let uid = self.pods.with_view(|view| view.pod_of(node).map(|pod| pod.uid.clone()));
         lock(&self.tracker).expected.extend(uid);
     }
 
     /// Sets whether a step is upgrading `node`. While it is, deletions of the node's pods are not reported as errors.
-    pub(crate) fn set_replacing(&self, node: &str, is_replacing: bool) {
+    pub(crate) fn set_replacing(&self, node: &NodeName, is_replacing: bool) {
         if is_replacing {
             self.expect_current(node);
             lock(&self.tracker).replacing.insert(node.to_owned());
@@ -149,7 +149,7 @@ impl Deletions {
 
     /// Called when a container of `node` in the pod `uid` shuts down unexpectedly. Waits up to [`REPORT_TIMEOUT`] for
     /// the cluster to report a deletion or eviction, and records that as the cause.
-    pub(crate) async fn await_cause(&self, node: &str, uid: &str) {
+    pub(crate) async fn await_cause(&self, node: &NodeName, uid: &str) {
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut pods = self.pods.clone();
         loop {
@@ -282,7 +282,7 @@ mod tests {
             name: "a-0".to_owned(),
             namespace: "run".to_owned(),
             uid: uid.to_owned(),
-            node: Some("a".to_owned()),
+            node: Some("a".into()),
             ..Pod::default()
         }
     }

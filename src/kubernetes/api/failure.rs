@@ -175,7 +175,7 @@ impl Operation<'_> {
             message,
             was_retried: false,
             operation: self.to_string(),
-            node: self.node.map(str::to_owned),
+            node: self.node.map(NodeName::from),
             help,
         }
     }

@@ -27,10 +27,11 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::data::files::log_path;
-use trialnet_model::error::InfraError;
-use trialnet_secrets as secrets;
 use trialnet_logs::crash::ExitLog;
+use trialnet_model::NodeName;
+use trialnet_model::error::InfraError;
 use trialnet_model::sync::lock;
+use trialnet_secrets as secrets;
 use trialnet_tasks as tasks;
 
 pub use self::dump::dump;
@@ -82,7 +83,7 @@ impl Logs {
     ///
     /// # Errors
     /// The reason why lines may be missing.
-    pub async fn sync(&self, node: &str) -> Result<(), LogGap> {
+    pub async fn sync(&self, node: &NodeName) -> Result<(), LogGap> {
         if self.collector.stop.is_cancelled() {
             return Err(LogGap::Stopped);
         }
@@ -156,7 +157,7 @@ struct Collector {
     /// Log lines older than this time are not collected; `None` collects all lines.
     from: Option<Timestamp>,
     /// The tasks that stream container logs into files, by node name.
-    followers: Mutex<BTreeMap<String, Vec<Follower>>>,
+    followers: Mutex<BTreeMap<NodeName, Vec<Follower>>>,
 }
 
 impl Collector {
@@ -183,7 +184,7 @@ impl Collector {
             results.extend(new_events.iter().map(|event| writeln!(events, "{}", event_line(event))));
             results.retain(Result::is_err);
             for pod in current {
-                let node = pod.node.as_ref().unwrap_or(&pod.name);
+                let node = &pod.node.unwrap_or_else(|| pod.name.as_str().into());
                 for container in pod.containers {
                     if container.init {
                         if let Some(failed) = container.last_termination().filter(|ended| ended.code != 0)
@@ -214,7 +215,7 @@ impl Collector {
         gaps
     }
 
-    fn follower(&self, node: &str, pod: &str, container: &str) -> Follower {
+    fn follower(&self, node: &NodeName, pod: &str, container: &str) -> Follower {
         Follower {
             api: self.api.clone(),
             pods: self.pods.clone(),
@@ -273,7 +274,7 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(1)).await;
 
         assert_eq!(logs.finish(OPEN_TIMEOUT).await, []);
-        let text = fs_err::read_to_string(log_path(dir.path(), "a", "prepare")).unwrap();
+        let text = fs_err::read_to_string(log_path(dir.path(), &"a".into(), "prepare")).unwrap();
         assert_eq!(text, "not yet\n");
     }
 
@@ -301,8 +302,8 @@ mod tests {
         };
         tokio::time::sleep(Duration::from_secs(1)).await;
 
-        assert_eq!(collector.pods.pod_of("a").unwrap().name, "new");
-        assert!(collector.follower("a", "new", "core").current().is_some());
-        assert!(collector.follower("a", "old", "core").current().is_none());
+        assert_eq!(collector.pods.pod_of(&"a".into()).unwrap().name, "new");
+        assert!(collector.follower(&"a".into(), "new", "core").current().is_some());
+        assert!(collector.follower(&"a".into(), "old", "core").current().is_none());
     }
 }

@@ -181,7 +181,7 @@ impl PodWatcher {
     }
 
     /// Returns the pod that currently runs a chain node, if any.
-    pub(crate) fn pod_of(&self, node: &str) -> Option<Pod> {
+    pub(crate) fn pod_of(&self, node: &NodeName) -> Option<Pod> {
         self.with_view(|view| view.pod_of(node).cloned())
     }
 }
@@ -223,7 +223,7 @@ impl NamespaceView {
 
     /// Returns the pod that currently runs a chain node, if any.
     #[must_use]
-    pub fn pod_of(&self, node: &str) -> Option<&Pod> {
+    pub fn pod_of(&self, node: &NodeName) -> Option<&Pod> {
         let uid = self.bindings.uid(node);
         if uid.is_some() || self.is_attached {
             return self.pods.values().find(|pod| Some(pod.uid.as_str()) == uid);
@@ -275,7 +275,7 @@ impl NamespaceView {
             return;
         }
         for pod in self.pods.values_mut().filter(|pod| pod.node.is_none()) {
-            pod.node = pod.labels.get(NODE).cloned();
+            pod.node = pod.labels.get(NODE).cloned().map(NodeName::from);
         }
     }
 

@@ -109,13 +109,13 @@ impl TrackedContainer {
 pub(super) type Change = (NodeEvent, Option<CrashedContainer>);
 
 /// Returns the names of a node's containers, which are known even while it has no pod.
-pub(super) fn container_names<'a>(view: &'a NamespaceView, node: &str) -> &'a [String] {
+pub(super) fn container_names<'a>(view: &'a NamespaceView, node: &NodeName) -> &'a [String] {
     view.bindings.get(node).map_or(&[], |binding| &binding.containers)
 }
 
 impl Containers {
     /// Returns a node's container starts and exits since the last call.
-    pub(super) fn update(&mut self, view: &NamespaceView, node: &str, version: &str) -> Vec<Change> {
+    pub(super) fn update(&mut self, view: &NamespaceView, node: &NodeName, version: &str) -> Vec<Change> {
         self.expect_exits_beside_old_pod(view, node);
         let mut changes = Vec::new();
         for name in container_names(view, node) {
@@ -161,7 +161,7 @@ impl Containers {
 
     /// Attributes the exits in a node's new pod to the step that deleted the old pod, until that pod is gone. A
     /// Deployment does not wait for the old pod, whose process may still hold a lock on the node's data.
-    fn expect_exits_beside_old_pod(&mut self, view: &NamespaceView, node: &str) {
+    fn expect_exits_beside_old_pod(&mut self, view: &NamespaceView, node: &NodeName) {
         let Some(new) = view.pod_of(node) else { return };
         let has_old_pod = view
             .pods
@@ -184,14 +184,14 @@ impl Containers {
     }
 
     /// Returns whether a step has deleted a node's pod or killed its containers, and the node is not running again yet.
-    pub(super) fn is_restarting(&self, view: &NamespaceView, node: &str) -> bool {
+    pub(super) fn is_restarting(&self, view: &NamespaceView, node: &NodeName) -> bool {
         let mut own = self.tracked.iter().filter(|((name, _), _)| name == node);
         !view.pod_of(node).is_some_and(|pod| pod.is_running())
             && own.any(|(_, known)| known.is_in(&self.expected_exits))
     }
 
     /// Returns the state of a node's containers, as far as the pod's status shows it.
-    pub(super) fn states(&self, view: &NamespaceView, node: &str) -> Vec<ComponentState> {
+    pub(super) fn states(&self, view: &NamespaceView, node: &NodeName) -> Vec<ComponentState> {
         let mut states = Vec::new();
         for name in container_names(view, node) {
             let known = self.tracked.get(&(node.to_owned(), name.clone()));
@@ -304,8 +304,8 @@ mod tests {
                 is_attached: self.is_attached,
                 ..NamespaceView::default()
             };
-            let changes = self.containers.update(&view, "validator-0", "1");
-            assert!(self.containers.update(&view, "validator-0", "1").is_empty());
+            let changes = self.containers.update(&view, &"validator-0".into(), "1");
+            assert!(self.containers.update(&view, &"validator-0".into(), "1").is_empty());
             let describe = |(event, _)| match event {
                 NodeEvent::Started { generation, .. } => format!("started {generation}"),
                 NodeEvent::Exited { requested: true, .. } => "terminated".to_owned(),

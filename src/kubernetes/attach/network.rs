@@ -14,7 +14,7 @@ use trialnet_model::plan::command::{Exec, ExecOutput};
 use trialnet_model::record::process::{ComponentState, ExecutionState, NodeState, Replacement, StressEvidence};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::sync::lock;
-use trialnet_model::{NodeName, Persistence, Removal, Stress};
+use trialnet_model::{NodeName, Persistence, Removal, StepId, Stress};
 use trialnet_rpc::endpoint::Endpoint;
 
 use super::containers::{Containers, container_names};
@@ -167,7 +167,7 @@ impl AttachedNetwork {
     }
 
     /// Kills a node's processes; the kubelet restarts them.
-    async fn crash(&self, node: &str, component: Option<&str>) -> Result<(), InfraError> {
+    async fn crash(&self, node: &NodeName, component: Option<&str>) -> Result<(), InfraError> {
         let agents = self.agents("kill a process in")?;
         let pod = self.pods.watcher.pod_of(node);
         if pod.is_some_and(|pod| !pod.restarts_with_data) {
@@ -188,7 +188,7 @@ impl AttachedNetwork {
 }
 
 impl Nodes for AttachedNetwork {
-    fn control<'a>(&'a self, node: &'a str, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control<'a>(&'a self, node: &'a NodeName, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let result = async {
                 match op {
@@ -209,7 +209,7 @@ impl Nodes for AttachedNetwork {
         })
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+    fn state<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move {
             let mut components = self
                 .pods
@@ -250,25 +250,25 @@ impl Nodes for AttachedNetwork {
         })
     }
 
-    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &NodeName, port: &str) -> Result<Endpoint, InfraError> {
         self.pods.endpoint(node, port, None)
     }
 
-    fn log(&self, node: &str, component: &str) -> PathBuf {
+    fn log(&self, node: &NodeName, component: &str) -> PathBuf {
         let container = self.pods.watcher.with_view(|view| {
             // A node that has no pod yet will have the containers of its group's first node.
             let group = view
                 .groups
                 .iter()
                 .find(|group| group.nodes.iter().any(|own| own == node));
-            let first = group.and_then(|group| group.nodes.first()).map_or(node, String::as_str);
+            let first = group.and_then(|group| group.nodes.first()).unwrap_or(node);
             let names = [container_names(view, node), container_names(view, first)].concat();
             names.iter().find(|name| *name == component).or(names.first()).cloned()
         });
         self.pods.log(node, container.as_deref().unwrap_or(component))
     }
 
-    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn sync_logs<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.pods.sync_logs(node).await })
     }
 
@@ -322,8 +322,8 @@ impl Links for AttachedNetwork {
 impl Stressors for AttachedNetwork {
     fn set_stressors<'a>(
         &'a self,
-        node: &'a str,
-        stressors: &'a BTreeMap<String, Stress>,
+        node: &'a NodeName,
+        stressors: &'a BTreeMap<StepId, Stress>,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             if self.agents.get().is_none() && stressors.is_empty() {
@@ -335,8 +335,8 @@ impl Stressors for AttachedNetwork {
 
     fn probe_stress<'a>(
         &'a self,
-        node: &'a str,
-        fault: &'a str,
+        node: &'a NodeName,
+        fault: &'a StepId,
     ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
         Box::pin(async move {
             let agents = self.agents("run stressors in")?;
@@ -356,7 +356,7 @@ impl Stressors for AttachedNetwork {
 }
 
 impl Pods for AttachedNetwork {
-    fn remove_pod<'a>(&'a self, node: &'a str, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn remove_pod<'a>(&'a self, node: &'a NodeName, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let pod = self.pods.require_pod(node)?;
             check_removable(node, &pod, self.persistence)?;
@@ -365,7 +365,7 @@ impl Pods for AttachedNetwork {
         })
     }
 
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Replacement, InfraError>> {
+    fn wait_for_replacement<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Replacement, InfraError>> {
         Box::pin(async move {
             let containers = self.pods.watcher.with_view(|view| container_names(view, node).to_vec());
             Ok(self.pods.wait_for_replacement(node, &containers).await)
@@ -374,7 +374,7 @@ impl Pods for AttachedNetwork {
 }
 
 /// Checks that deleting an attached pod is safe: a controller recreates it, and no data is lost unexpectedly.
-fn check_removable(node: &str, pod: &Pod, persistence: Persistence) -> Result<(), InfraError> {
+fn check_removable(node: &NodeName, pod: &Pod, persistence: Persistence) -> Result<(), InfraError> {
     let (reason, help) = if pod.owner.is_none() {
         (
             "it would not be recreated: no controller owns it",
@@ -407,7 +407,7 @@ mod tests {
             ..pod("tm-0", "a", "s")
         };
         let refused = |pod: &Pod, persistence| {
-            check_removable("v-0", pod, persistence)
+            check_removable(&"v-0".into(), pod, persistence)
                 .err()
                 .map(|error| error.to_string())
         };

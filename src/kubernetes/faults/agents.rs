@@ -26,7 +26,7 @@ use trialnet_model::fault::disk::{DiskActivity, DiskFault};
 use trialnet_model::fault::dns::{DnsFault, DnsResult};
 use trialnet_model::record::Record;
 use trialnet_model::sync::lock;
-use trialnet_model::{AgentRequirements, Ms, Stress};
+use trialnet_model::{AgentRequirements, Ms, NodeName, StepId, Stress};
 use trialnet_tasks as tasks;
 use trialnet_tasks::join_all;
 
@@ -192,7 +192,7 @@ impl NodeAgents {
     ///
     /// # Errors
     /// `infra/agent-timeout` or an agent's error; a missing pod or mount, if `read_only` is set.
-    pub(crate) async fn remount(&self, node: &str, path: &Path, read_only: bool) -> Result<(), InfraError> {
+    pub(crate) async fn remount(&self, node: &NodeName, path: &Path, read_only: bool) -> Result<(), InfraError> {
         let was_mounted = self.try_remount(node, path, read_only).await?;
         if read_only && !was_mounted {
             let message = "the node's volume is not mounted in any running pod";
@@ -202,7 +202,7 @@ impl NodeAgents {
     }
 
     /// Like [`Self::remount`], but returns whether the node has a pod with that mount.
-    async fn try_remount(&self, node: &str, path: &Path, read_only: bool) -> Result<bool, InfraError> {
+    async fn try_remount(&self, node: &NodeName, path: &Path, read_only: bool) -> Result<bool, InfraError> {
         let inner = &self.inner;
         let Some((host, pod)) = self.locate(node) else {
             return Ok(false);
@@ -271,17 +271,17 @@ impl NodeAgents {
     }
 
     /// Returns the running containers of a node, or only that of `component`, with their pod and cluster node.
-    pub(crate) fn target(&self, node: &str, component: Option<&str>) -> Result<Target, InfraError> {
+    pub(crate) fn target(&self, node: &NodeName, component: Option<&str>) -> Result<Target, InfraError> {
         self.inner.pods.with_view(|view| target(view, node, component))
     }
 
     /// Returns the pod that currently runs a chain node, if any.
-    pub(super) fn pod_of(&self, node: &str) -> Option<watch::Pod> {
+    pub(super) fn pod_of(&self, node: &NodeName) -> Option<watch::Pod> {
         self.inner.pods.pod_of(node)
     }
 
     /// Returns the cluster node and the UID of a node's pod; `None` if it has no scheduled pod.
-    pub(super) fn locate(&self, node: &str) -> Option<(String, String)> {
+    pub(super) fn locate(&self, node: &NodeName) -> Option<(String, String)> {
         let pod = self.pod_of(node)?;
         Some((pod.host?, pod.uid))
     }
@@ -296,18 +296,22 @@ impl NodeAgents {
     }
 
     /// Pauses a node's running containers. Replacement containers are not paused.
-    pub(crate) async fn pause(&self, node: &str) -> Result<(), InfraError> {
+    pub(crate) async fn pause(&self, node: &NodeName) -> Result<(), InfraError> {
         let target = self.target(node, None)?;
         self.update(|desired| drop(desired.paused.insert(node.to_owned(), target)))
             .await
     }
 
-    pub(crate) async fn resume(&self, node: &str) -> Result<(), InfraError> {
+    pub(crate) async fn resume(&self, node: &NodeName) -> Result<(), InfraError> {
         self.update(|desired| drop(desired.paused.remove(node))).await
     }
 
     /// Replaces the CPU stressors that run in a node's containers with those in `all`, which is keyed by fault ID.
-    pub(crate) async fn set_stressors(&self, node: &str, all: &BTreeMap<String, Stress>) -> Result<(), InfraError> {
+    pub(crate) async fn set_stressors(
+        &self,
+        node: &NodeName,
+        all: &BTreeMap<StepId, Stress>,
+    ) -> Result<(), InfraError> {
         let containers = self.target(node, None).map(|target| target.ids()).unwrap_or_default();
         self.update(|desired| {
             desired.stressors.insert(node.to_owned(), (containers, all.clone()));
@@ -317,7 +321,12 @@ impl NodeAgents {
     }
 
     /// Keeps the FUSE file system mounted on `path` in a node's containers, with these faults.
-    pub(crate) async fn set_disk(&self, node: &str, path: PathBuf, faults: &[DiskFault]) -> Result<(), InfraError> {
+    pub(crate) async fn set_disk(
+        &self,
+        node: &NodeName,
+        path: PathBuf,
+        faults: &[DiskFault],
+    ) -> Result<(), InfraError> {
         let rule = DiskRule {
             path,
             faults: faults.to_vec(),
@@ -327,13 +336,13 @@ impl NodeAgents {
     }
 
     /// Sends a command to the file system of [`Self::set_disk`].
-    pub(crate) async fn control_disk(&self, node: &str, command: DiskCommand) -> Result<(), InfraError> {
+    pub(crate) async fn control_disk(&self, node: &NodeName, command: DiskCommand) -> Result<(), InfraError> {
         let Target { host, pod, .. } = self.target(node, None)?;
         self.request(&host, &AgentRequest::ControlDisk { pod, command }).await
     }
 
     /// Returns how a node has used the file system of [`Self::set_disk`].
-    pub(crate) async fn disk_activity(&self, node: &str) -> Result<DiskActivity, InfraError> {
+    pub(crate) async fn disk_activity(&self, node: &NodeName) -> Result<DiskActivity, InfraError> {
         let Target { host, pod, .. } = self.target(node, None)?;
         self.request(&host, &AgentRequest::ReadDiskActivity { pod }).await
     }
@@ -356,7 +365,7 @@ impl NodeAgents {
     ///
     /// # Errors
     /// `infra/agent-unsupported` if its pod has no IPv4 address of its own.
-    pub(crate) fn addresses(&self, node: &str) -> Result<Vec<Ipv4Addr>, InfraError> {
+    pub(crate) fn addresses(&self, node: &NodeName) -> Result<Vec<Ipv4Addr>, InfraError> {
         let inner = &self.inner;
         inner.pods.with_view(|view| addresses(view, &inner.services, node))
     }
@@ -394,7 +403,7 @@ impl LazyAgents {
 impl Dns for LazyAgents {
     fn set_dns_fault<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         fault: Option<&'a DnsFault>,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
@@ -419,7 +428,7 @@ impl Dns for LazyAgents {
         })
     }
 
-    fn probe_dns<'a>(&'a self, node: &'a str, name: &'a str) -> BoxFuture<'a, Result<DnsResult, InfraError>> {
+    fn probe_dns<'a>(&'a self, node: &'a NodeName, name: &'a str) -> BoxFuture<'a, Result<DnsResult, InfraError>> {
         Box::pin(async move {
             let agents = self.require_for_dns()?;
             let Target { host, pod, .. } = agents.target(node, None)?;
@@ -686,7 +695,8 @@ fn pod_creation_error(view: &NamespaceView, name: &str) -> Option<InfraError> {
     }
     // The controller retries. A webhook may have been unreachable, or the new namespace may still lack its service
     // account or the status of its quota.
-    let is_transient = Refusal::NoServiceAccount.matches(&event.message) || Refusal::QuotaPending.matches(&event.message);
+    let is_transient =
+        Refusal::NoServiceAccount.matches(&event.message) || Refusal::QuotaPending.matches(&event.message);
     if is_transient || !Refusal::Rejected.matches(&event.message) {
         return None;
     }

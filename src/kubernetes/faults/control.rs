@@ -27,7 +27,7 @@ use trialnet_model::fault::link::LinkShape;
 use trialnet_model::record::oom::OomKill;
 use trialnet_model::record::{NodeEvent, Record, RpcFailure};
 use trialnet_model::sync::lock;
-use trialnet_model::{NodeName, Stress};
+use trialnet_model::{NodeName, StepId, Stress};
 use trialnet_rpc::endpoint::ByteStream;
 use trialnet_tasks as tasks;
 
@@ -172,7 +172,7 @@ struct Requested {
     /// The link faults last sent to the supervisor; `None` if none were ever sent.
     shapes: Option<Vec<LinkShape>>,
     /// The stressors last sent to the supervisor; `None` if none were ever sent.
-    stress: Option<BTreeMap<String, Stress>>,
+    stress: Option<BTreeMap<StepId, Stress>>,
     /// The clock skew last sent to the supervisor; `None` if none was ever sent.
     clock: Option<ClockSkew>,
 }
@@ -369,7 +369,7 @@ struct PodState {
     /// How many exits of the container need no further report from the kubelet.
     explained_exits: u32,
     /// The stressors that ran when the connection last broke. They may be reverted before the kubelet reports an exit.
-    last_stressors: BTreeMap<String, Stress>,
+    last_stressors: BTreeMap<StepId, Stress>,
     /// The sequence number of the last event received from the supervisor.
     last_event: u64,
     /// How many times the node's process was started in earlier pods. The supervisor counts only starts in its own pod.

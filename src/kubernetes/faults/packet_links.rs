@@ -70,7 +70,7 @@ impl NodeAgents {
     /// Sends a request to the node agent that is responsible for a node's pod. `request` builds it from the pod's UID.
     async fn request_about<T: DeserializeOwned>(
         &self,
-        node: &str,
+        node: &NodeName,
         request: impl FnOnce(String) -> AgentRequest,
     ) -> Result<T, InfraError> {
         let Some((host, pod)) = self.locate(node) else {
@@ -123,11 +123,11 @@ impl NodeAgents {
 }
 
 impl UdpProber for NodeAgents {
-    async fn request<T: DeserializeOwned + Send>(&self, node: &str, probe: UdpProbe) -> Result<T, InfraError> {
+    async fn request<T: DeserializeOwned + Send>(&self, node: &NodeName, probe: UdpProbe) -> Result<T, InfraError> {
         self.request_about(node, |pod| AgentRequest::Udp { pod, probe }).await
     }
 
-    fn pod_ip(&self, node: &str) -> Option<String> {
+    fn pod_ip(&self, node: &NodeName) -> Option<String> {
         self.pod_of(node)?.ip
     }
 }

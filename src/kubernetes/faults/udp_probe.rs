@@ -17,16 +17,16 @@ pub(crate) trait UdpProber: Sync {
     /// Performs one step of a UDP probe (listen, send or read the counts) in a node's pod, and returns the reply.
     fn request<T: DeserializeOwned + Send>(
         &self,
-        node: &str,
+        node: &NodeName,
         probe: UdpProbe,
     ) -> impl Future<Output = Result<T, InfraError>> + Send;
 
     /// Returns the IP address of a node's pod, if it has one.
-    fn pod_ip(&self, node: &str) -> Option<String>;
+    fn pod_ip(&self, node: &NodeName) -> Option<String>;
 }
 
 /// Opens the probe listeners in a node's pod. Returns the pod's address and their ports.
-pub(crate) async fn listen(pods: &impl UdpProber, node: &str) -> Result<(IpAddr, ProbePorts), InfraError> {
+pub(crate) async fn listen(pods: &impl UdpProber, node: &NodeName) -> Result<(IpAddr, ProbePorts), InfraError> {
     let ports = pods.request(node, UdpProbe::Listen).await?;
     let Some(ip) = pods.pod_ip(node).and_then(|ip| ip.parse().ok()) else {
         return Err(InfraError::new(InfraCode::Io, "the node's pod has no IP address").on_node(node));
@@ -84,7 +84,7 @@ pub(crate) async fn probe(
     Ok(evidence)
 }
 
-async fn received_counts(pods: &impl UdpProber, node: &str, port: u16) -> Result<DatagramCounts, InfraError> {
+async fn received_counts(pods: &impl UdpProber, node: &NodeName, port: u16) -> Result<DatagramCounts, InfraError> {
     let counts: DatagramCounts = pods.request(node, UdpProbe::ReadCounts(port)).await?;
     let overrun = counts.overrun;
     if overrun > 0 {

@@ -15,9 +15,9 @@ use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::IPAddress;
 use kube::{Resource, ResourceExt};
 use serde_json::{Value, json};
-use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_host::env;
-use trialnet_model::{Ms};
+use trialnet_model::Ms;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 
 use crate::api::{Api, Cause, Failure, access, is_terminating};
 use crate::objects::lease::DEFAULT_EXPIRY;

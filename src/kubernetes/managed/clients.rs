@@ -19,7 +19,7 @@ use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::port::{ClientPlace, PortSample, PortShapes};
 use trialnet_model::plan::clients::KubeService;
 use trialnet_model::sync::lock;
-use trialnet_model::{Ms, Plan};
+use trialnet_model::{Ms, NodeName, Plan};
 use trialnet_rpc::endpoint::NodeAccess;
 
 use self::client_pod::ClientPod;
@@ -63,10 +63,14 @@ impl ClusterClients {
     async fn wait_for_client_pod(&self, pending: &mut String) -> Result<(), InfraError> {
         let mut watcher = self.pods.watcher.clone();
         loop {
-            if let Some(error) = watcher.with_view(|view| view.diagnose_node(client::NAME, Instant::now())) {
-                return Err(self.deployment.env.explain(watcher.pod_of(client::NAME), error).await);
+            if let Some(error) = watcher.with_view(|view| view.diagnose_node(&client::NAME.into(), Instant::now())) {
+                return Err(self
+                    .deployment
+                    .env
+                    .explain(watcher.pod_of(&client::NAME.into()), error)
+                    .await);
             }
-            if watcher.pod_of(client::NAME).is_some_and(|pod| pod.is_running()) {
+            if watcher.pod_of(&client::NAME.into()).is_some_and(|pod| pod.is_running()) {
                 match self.client_pod.check().await {
                     Ok(()) => return Ok(()),
                     Err(reason) => *pending = reason,
@@ -118,7 +122,7 @@ impl ClusterClients {
     }
 
     /// Connects from the client pod to a port of a node, through the node's own Service.
-    async fn probe_in_cluster(&self, node: &str, port: &str, timeout: Ms) -> Result<PortSample, InfraError> {
+    async fn probe_in_cluster(&self, node: &NodeName, port: &str, timeout: Ms) -> Result<PortSample, InfraError> {
         let number = self.port_number(node, port)?;
         let name = self.pods.scope.name(node);
         let from = ClientPlace::Cluster;
@@ -135,7 +139,7 @@ impl ClusterClients {
         Err(InfraError::new(code, format!("cannot probe {name}:{number}: {reason}")))
     }
 
-    fn port_number(&self, node: &str, port: &str) -> Result<u16, InfraError> {
+    fn port_number(&self, node: &NodeName, port: &str) -> Result<u16, InfraError> {
         match self.pods.addresses.nodes.get(node).and_then(|own| own.ports.get(port)) {
             Some(&number) => Ok(number),
             None => Err(InfraError::new(InfraCode::Io, format!("{node} has no port {port}")).on_node(node)),
@@ -144,7 +148,7 @@ impl ClusterClients {
 }
 
 impl Clients for ClusterClients {
-    fn host_address(&self, node: &str, port: &str) -> Result<SocketAddr, InfraError> {
+    fn host_address(&self, node: &NodeName, port: &str) -> Result<SocketAddr, InfraError> {
         let forwarded = self.nodes.endpoint(node, port)?.address;
         self.proxies
             .open(node, port, (Ipv4Addr::LOCALHOST, 0).into(), forwarded)
@@ -167,7 +171,7 @@ impl Clients for ClusterClients {
 
     fn probe_port<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         port: &'a str,
         timeout: Ms,
     ) -> BoxFuture<'a, Result<Vec<PortSample>, InfraError>> {
@@ -182,7 +186,7 @@ impl Clients for ClusterClients {
         Box::pin(async move {
             let mut pending = "its pod is not running".to_owned();
             let start = async {
-                if self.pods.watcher.pod_of(client::NAME).is_none() {
+                if self.pods.watcher.pod_of(&client::NAME.into()).is_none() {
                     self.pods
                         .api
                         .apply(&[client::stateful_set(&self.deployment.options)])

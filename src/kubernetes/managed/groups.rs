@@ -43,7 +43,7 @@ pub(super) async fn reserve_services(env: &Environment, addresses: &mut Addresse
             && let Some(text) = &spec.cluster_ip
             && let Ok(ip) = text.parse()
         {
-            ips.insert(service.name_any(), ip);
+            ips.insert(service.name_any().into(), ip);
         }
     }
     for (name, node) in &mut addresses.nodes {
@@ -134,7 +134,7 @@ async fn label_pods(pods: Arc<RunPods>) {
 fn find_unlabeled(view: &NamespaceView) -> Vec<Pod> {
     let of_nodes = view.pods.values().filter(|pod| pod.is_live() && pod.node.is_some());
     of_nodes
-        .filter(|pod| pod.labels.get(NODE) != pod.node.as_ref())
+        .filter(|pod| pod.labels.get(NODE).map(String::as_str) != pod.node.as_deref())
         .cloned()
         .collect()
 }

@@ -15,10 +15,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use trialnet_agent::runner::{JobRequest, SLACK, TaskOutput};
 use trialnet_agent::wire::{self, Connection};
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::definition::spec::{Job, JobOutput, Program};
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::record::RpcFailure;
-use trialnet_logs::crash::ExitLog;
 use trialnet_model::sync::lock;
 
 use crate::api::port_forward;

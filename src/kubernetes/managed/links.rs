@@ -144,11 +144,11 @@ impl Links for Network {
 }
 
 impl UdpProber for Network {
-    async fn request<T: DeserializeOwned + Send>(&self, node: &str, probe: UdpProbe) -> Result<T, InfraError> {
+    async fn request<T: DeserializeOwned + Send>(&self, node: &NodeName, probe: UdpProbe) -> Result<T, InfraError> {
         self.node(node)?.first().request(SupervisorRequest::Udp(probe)).await
     }
 
-    fn pod_ip(&self, node: &str) -> Option<String> {
+    fn pod_ip(&self, node: &NodeName) -> Option<String> {
         self.pods.watcher.pod_of(node)?.ip
     }
 }

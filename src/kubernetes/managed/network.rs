@@ -326,7 +326,7 @@ impl Network {
     }
 
     /// Returns the error that keeps a node's pod from running, if there is one.
-    pub(super) async fn pod_error(&self, env: &Environment, node: &str) -> Option<InfraError> {
+    pub(super) async fn pod_error(&self, env: &Environment, node: &NodeName) -> Option<InfraError> {
         let watcher = &self.pods.watcher;
         let error = watcher.with_view(|view| view.diagnose_node(node, Instant::now()))?;
         Some(env.explain(watcher.pod_of(node), error).await)
@@ -334,18 +334,18 @@ impl Network {
 
     /// Waits until the pod of a node or of the observer cannot run, and returns that node's or the observer's name with
     /// the error. Ignores the names in `known`, and nodes that a step is restarting.
-    async fn wait_for_pod_error(&self, env: &Environment, known: &BTreeSet<String>) -> (String, InfraError) {
+    async fn wait_for_pod_error(&self, env: &Environment, known: &BTreeSet<NodeName>) -> (NodeName, InfraError) {
         let mut watcher = self.pods.watcher.clone();
         loop {
             let undisturbed = self.nodes.iter().filter(|(_, node)| !node.is_restarting());
-            let mut names = undisturbed.map(|(name, _)| name.as_str()).collect_vec();
+            let mut names = undisturbed.map(|(name, _)| name.clone()).collect_vec();
             if self.has_observer {
-                names.push(observer::NAME);
+                names.push(observer::NAME.into());
             }
-            names.retain(|name| !known.contains(*name));
+            names.retain(|name| !known.contains(name));
             for name in names {
-                if let Some(error) = self.pod_error(env, name).await {
-                    return (name.to_owned(), error);
+                if let Some(error) = self.pod_error(env, &name).await {
+                    return (name, error);
                 }
             }
             watcher.tick().await;
@@ -362,7 +362,7 @@ impl Network {
         }
     }
 
-    async fn remove(&self, name: &str, how: Removal) -> Result<(), InfraError> {
+    async fn remove(&self, name: &NodeName, how: Removal) -> Result<(), InfraError> {
         let node = self.node(name)?;
         let pod = self.pods.require_pod(name)?;
         let removed = node.expect_deletion(self.pods.remove(&pod, how)).await;
@@ -370,7 +370,7 @@ impl Network {
     }
 
     /// Evicts a node's pod. Retries for up to `timeout` while the PodDisruptionBudget refuses the eviction.
-    pub(super) async fn evict(&self, node: &str, timeout: Ms) -> Result<(), InfraError> {
+    pub(super) async fn evict(&self, node: &NodeName, timeout: Ms) -> Result<(), InfraError> {
         let deadline = Instant::now() + timeout.duration();
         (|| self.remove(node, Removal::Evict))
             .retry(std::iter::repeat(EVICT_RETRY_DELAY))
@@ -410,7 +410,7 @@ impl Network {
 }
 
 impl Nodes for Network {
-    fn control<'a>(&'a self, node: &'a str, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control<'a>(&'a self, node: &'a NodeName, op: ProcessOp<'a>) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let node = self.node(node)?;
             match op {
@@ -429,14 +429,14 @@ impl Nodes for Network {
         })
     }
 
-    fn state<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<NodeState, InfraError>> {
+    fn state<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<NodeState, InfraError>> {
         Box::pin(async move {
             let components = try_join_all(self.node(node)?.supervisors.iter().map(Supervisor::state)).await?;
             Ok(NodeState { components })
         })
     }
 
-    fn executables<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
+    fn executables<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<BTreeSet<String>, InfraError>> {
         Box::pin(async move {
             let mut checksums = BTreeSet::new();
             for supervisor in &self.node(node)?.supervisors {
@@ -448,7 +448,7 @@ impl Nodes for Network {
         })
     }
 
-    fn endpoint(&self, node: &str, port: &str) -> Result<Endpoint, InfraError> {
+    fn endpoint(&self, node: &NodeName, port: &str) -> Result<Endpoint, InfraError> {
         // The supervisor in the port's own container runs whenever the port can be open.
         let components = self.nodes.get(node).map_or(&[][..], |node| &node.spec.components);
         let owner = components
@@ -461,17 +461,17 @@ impl Nodes for Network {
         Some(format!("{}.svc", self.pods.scope.namespace))
     }
 
-    fn log(&self, node: &str, component: &str) -> PathBuf {
+    fn log(&self, node: &NodeName, component: &str) -> PathBuf {
         self.pods.log(node, component)
     }
 
-    fn sync_logs<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn sync_logs<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.pods.sync_logs(node).await })
     }
 
     fn exec<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         component: &'a str,
         exec: &'a Exec,
     ) -> BoxFuture<'a, Result<ExecOutput, InfraError>> {
@@ -528,7 +528,7 @@ impl Nodes for Network {
 }
 
 impl Pods for Network {
-    fn remove_pod<'a>(&'a self, node: &'a str, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn remove_pod<'a>(&'a self, node: &'a NodeName, removal: Removal) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             match removal {
                 Removal::Evict => self.evict(node, BLOCKED_DRAIN_TIME).await,
@@ -537,7 +537,7 @@ impl Pods for Network {
         })
     }
 
-    fn wait_for_replacement<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Replacement, InfraError>> {
+    fn wait_for_replacement<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Replacement, InfraError>> {
         Box::pin(async move {
             let containers = self.node(node)?.component_names();
             Ok(self.pods.wait_for_replacement(node, &containers).await)

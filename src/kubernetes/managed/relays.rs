@@ -139,13 +139,13 @@ pub(super) async fn connect(
     let relays = remote
         .iter()
         .flat_map(|cluster| cluster.nodes.keys())
-        .map(|node| relay::relay_name(node));
+        .map(relay::relay_name);
     for name in relays.chain([MONITOR.to_owned()]).collect_vec() {
         while !watcher
             .get(&pods.scope.pod_name(&name))
             .is_some_and(|pod| pod.is_running())
         {
-            if let Some(error) = watcher.with_view(|view| view.diagnose_node(&name, Instant::now())) {
+            if let Some(error) = watcher.with_view(|view| view.diagnose_node(&name.as_str().into(), Instant::now())) {
                 return Err(env.explain(None, error).await);
             }
             watcher.tick().await;

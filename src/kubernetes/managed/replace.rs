@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use trialnet_agent::supervise::protocol::SupervisorRequest;
 use trialnet_backend::unknown_component;
-use trialnet_model::Removal;
 use trialnet_model::definition::spec::NodeSpec;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::link::LinkId;
-use trialnet_secrets as secrets;
 use trialnet_model::sync::lock;
+use trialnet_model::{NodeName, Removal};
+use trialnet_secrets as secrets;
 
 use super::network::{Network, Node};
 use super::upload;
@@ -169,7 +169,7 @@ impl Network {
     async fn wait_for_new_pod(
         &self,
         env: &Environment,
-        node: &str,
+        node: &NodeName,
         revision: &str,
         deadline: Instant,
     ) -> Result<(), InfraError> {
@@ -220,7 +220,7 @@ fn find_image<'a>(pod_spec: &'a Value, container: &str) -> Option<&'a Value> {
 }
 
 /// Waits until the StatefulSet controller has seen the update of a node's StatefulSet, and returns the new revision.
-async fn wait_for_revision(env: &Environment, node: &str, deadline: Instant) -> Result<String, InfraError> {
+async fn wait_for_revision(env: &Environment, node: &NodeName, deadline: Instant) -> Result<String, InfraError> {
     loop {
         let sets: Vec<StatefulSet> = env
             .api
@@ -257,11 +257,11 @@ fn insert_missing_secrets(env: &mut BTreeMap<String, String>, pod_spec: &Value, 
     }
 }
 
-fn not_replaced(node: &str, reason: &str) -> InfraError {
+fn not_replaced(node: &NodeName, reason: &str) -> InfraError {
     InfraError::new(InfraCode::NotReplaced, format!("cannot replace {node}: {reason}")).on_node(node)
 }
 
-fn timed_out(env: &Environment, node: &str, state: &str) -> InfraError {
+fn timed_out(env: &Environment, node: &NodeName, state: &str) -> InfraError {
     not_replaced(node, &format!("after {}, {state}", env.options.limit()))
 }
 

@@ -172,7 +172,7 @@ impl Supervisor {
 }
 
 /// Returns a function that waits for a node's `container` to run, and then port-forwards to its supervisor's `port`.
-fn connector(pods: &RunPods, node: &str, container: &str, port: u16) -> Connect {
+fn connector(pods: &RunPods, node: &NodeName, container: &str, port: u16) -> Connect {
     let target = Arc::new(SupervisorPort {
         client: pods.api.client().clone(),
         watcher: pods.watcher.clone(),
@@ -222,7 +222,7 @@ impl SupervisorPort {
 }
 
 /// Returns a function that reads from the status of its pod whether a node's `container` is running.
-fn running_reader(pods: &RunPods, node: &str, container: &str) -> Arc<dyn Fn() -> bool + Send + Sync> {
+fn running_reader(pods: &RunPods, node: &NodeName, container: &str) -> Arc<dyn Fn() -> bool + Send + Sync> {
     let watcher = pods.watcher.clone();
     let node = node.to_owned();
     let name = container.to_owned();
@@ -233,7 +233,7 @@ fn running_reader(pods: &RunPods, node: &str, container: &str) -> Arc<dyn Fn() -
 }
 
 /// Returns a function that reads the last exit of a node's `container` from the status of its pod.
-fn exit_reader(pods: &RunPods, node: &str, container: &str) -> LastExit {
+fn exit_reader(pods: &RunPods, node: &NodeName, container: &str) -> LastExit {
     let watcher = pods.watcher.clone();
     let node = node.to_owned();
     let name = container.to_owned();
@@ -254,7 +254,7 @@ fn exit_reader(pods: &RunPods, node: &str, container: &str) -> LastExit {
 
 /// Returns a hook that runs before a node's process exit is recorded. If the node's pod was deleted externally, the
 /// hook records that deletion first.
-fn record_deletions_first(pods: &RunPods, node: &str) -> BeforeExit {
+fn record_deletions_first(pods: &RunPods, node: &NodeName) -> BeforeExit {
     let deletions = Arc::clone(&pods.deletions);
     let node = node.to_owned();
     Arc::new(move |terminated| {

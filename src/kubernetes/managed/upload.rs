@@ -8,10 +8,11 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, 
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use trialnet_agent::data::large_files::{self, CHUNK, STALL_TIMEOUT};
+use trialnet_files::progress::Progress;
+use trialnet_model::NodeName;
 use trialnet_model::containers::RECEIVE;
 use trialnet_model::definition::spec::{Content, File, NodeSpec};
 use trialnet_model::error::{InfraCode, InfraError};
-use trialnet_files::progress::Progress;
 
 use crate::api::port_forward;
 use crate::api::watch::Pod;
@@ -48,7 +49,7 @@ fn is_receiving(pod: Pod) -> bool {
     pod.containers.iter().any(|one| one.name == RECEIVE && one.is_running())
 }
 
-async fn serve(pods: Arc<RunPods>, node: String, files: Vec<File>) {
+async fn serve(pods: Arc<RunPods>, node: NodeName, files: Vec<File>) {
     let mut watcher = pods.watcher.clone();
     let pod = pods.scope.pod_name(&node);
     loop {
@@ -76,7 +77,7 @@ async fn serve(pods: Arc<RunPods>, node: String, files: Vec<File>) {
 /// Sends each file that the init container names, until it closes the connection.
 async fn send_requested(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    node: &str,
+    node: &NodeName,
     files: &[File],
 ) -> Result<(), Failure> {
     let mut names = BufReader::new(stream).lines();
@@ -134,7 +135,7 @@ mod tests {
             secret: false,
             write: WritePolicy::Always,
         };
-        let (result, mut sent) = (send_requested(host, "a", &[file]).await, String::new());
+        let (result, mut sent) = (send_requested(host, &"a".into(), &[file]).await, String::new());
         pod.read_to_string(&mut sent).await.unwrap();
         (result, sent)
     }

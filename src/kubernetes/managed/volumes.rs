@@ -14,7 +14,7 @@ use trialnet_model::fault::disk::{DiskActivity, DiskFault, DiskOperation, DiskSa
 use trialnet_model::fault::volume::{Damage, Digest, SnapshotOp, VolumeEvidence};
 use trialnet_model::record::process::StressEvidence;
 use trialnet_model::sync::lock;
-use trialnet_model::{NodeName, Stress};
+use trialnet_model::{NodeName, StepId, Stress};
 use trialnet_tasks::try_join_all;
 
 use super::network::Network;
@@ -27,35 +27,35 @@ const REMOUNT_DELAY: Duration = Duration::from_secs(1);
 
 /// All containers of a pod mount the same volumes, so one supervisor handles each request.
 impl Volumes for Network {
-    fn wipe<'a>(&'a self, node: &'a str, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn wipe<'a>(&'a self, node: &'a NodeName, keep: &'a [String]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let request = SupervisorRequest::Wipe(keep.to_vec());
             self.node(node)?.first().request(request).await
         })
     }
 
-    fn corrupt<'a>(&'a self, node: &'a str, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn corrupt<'a>(&'a self, node: &'a NodeName, damages: &'a [Damage]) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let request = SupervisorRequest::Corrupt(damages.to_vec());
             self.node(node)?.first().request(request).await
         })
     }
 
-    fn copy<'a>(&'a self, node: &'a str, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn copy<'a>(&'a self, node: &'a NodeName, op: &'a SnapshotOp) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let request = SupervisorRequest::Copy(op.clone());
             self.node(node)?.first().request(request).await
         })
     }
 
-    fn read<'a>(&'a self, node: &'a str, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
+    fn read<'a>(&'a self, node: &'a NodeName, file: &'a str) -> BoxFuture<'a, Result<String, InfraError>> {
         Box::pin(async move {
             let request = SupervisorRequest::Read(file.to_owned());
             self.node(node)?.first().request(request).await
         })
     }
 
-    fn digests<'a>(&'a self, node: &'a str, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
+    fn digests<'a>(&'a self, node: &'a NodeName, pattern: &'a str) -> BoxFuture<'a, Result<Vec<Digest>, InfraError>> {
         Box::pin(async move {
             let request = SupervisorRequest::Digests(pattern.to_owned());
             self.node(node)?.first().request(request).await
@@ -66,8 +66,8 @@ impl Volumes for Network {
 impl Stressors for Network {
     fn set_stressors<'a>(
         &'a self,
-        node: &'a str,
-        stressors: &'a BTreeMap<String, Stress>,
+        node: &'a NodeName,
+        stressors: &'a BTreeMap<StepId, Stress>,
     ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let request = SupervisorRequest::Stress(stressors.clone());
@@ -77,8 +77,8 @@ impl Stressors for Network {
 
     fn probe_stress<'a>(
         &'a self,
-        node: &'a str,
-        fault: &'a str,
+        node: &'a NodeName,
+        fault: &'a StepId,
     ) -> BoxFuture<'a, Result<Vec<StressEvidence>, InfraError>> {
         Box::pin(async move {
             try_join_all(self.node(node)?.supervisors.iter().map(|one| async move {
@@ -92,30 +92,34 @@ impl Stressors for Network {
 }
 
 impl Clocks for Network {
-    fn set_clock<'a>(&'a self, node: &'a str, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_clock<'a>(&'a self, node: &'a NodeName, skew: ClockSkew) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.node(node)?.set_all(SupervisorRequest::SkewClock(skew)).await })
     }
 }
 
 impl Disks for Network {
-    fn set_disk_faults<'a>(&'a self, node: &'a str, faults: &'a [DiskFault]) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_disk_faults<'a>(
+        &'a self,
+        node: &'a NodeName,
+        faults: &'a [DiskFault],
+    ) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             let home = volume_path(trialnet_chain::HOME);
             self.disk_agents()?.set_disk(node, home, faults).await
         })
     }
 
-    fn control_disk<'a>(&'a self, node: &'a str, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn control_disk<'a>(&'a self, node: &'a NodeName, command: DiskCommand) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.disk_agents()?.control_disk(node, command).await })
     }
 
-    fn disk_activity<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<DiskActivity, InfraError>> {
+    fn disk_activity<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<DiskActivity, InfraError>> {
         Box::pin(async move { self.disk_agents()?.disk_activity(node).await })
     }
 
     fn probe_disk<'a>(
         &'a self,
-        node: &'a str,
+        node: &'a NodeName,
         operation: DiskOperation,
     ) -> BoxFuture<'a, Result<DiskSample, InfraError>> {
         Box::pin(async move {
@@ -126,7 +130,7 @@ impl Disks for Network {
         })
     }
 
-    fn write_markers<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn write_markers<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move { self.node(node)?.first().request(SupervisorRequest::WriteMarkers).await })
     }
 }
@@ -146,7 +150,7 @@ impl ReadOnlyMounts {
 }
 
 impl Mounts for ReadOnlyMounts {
-    fn set_read_only<'a>(&'a self, node: &'a str, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>> {
+    fn set_read_only<'a>(&'a self, node: &'a NodeName, read_only: bool) -> BoxFuture<'a, Result<(), InfraError>> {
         Box::pin(async move {
             lock(&self.remounting).remove(node);
             self.network.remount(node, read_only).await?;
@@ -159,7 +163,7 @@ impl Mounts for ReadOnlyMounts {
         })
     }
 
-    fn probe_volume<'a>(&'a self, node: &'a str) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
+    fn probe_volume<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<Vec<VolumeEvidence>, InfraError>> {
         Box::pin(async move {
             try_join_all(self.network.node(node)?.supervisors.iter().map(|one| async move {
                 let observed = one.request(SupervisorRequest::Volume).await?;
@@ -211,7 +215,7 @@ impl Network {
         }
     }
 
-    async fn remount(&self, name: &str, read_only: bool) -> Result<(), InfraError> {
+    async fn remount(&self, name: &NodeName, read_only: bool) -> Result<(), InfraError> {
         let node = self.node(name)?;
         let (Some(agents), Some(volume)) = (self.agents.get(), node.spec.volumes.first()) else {
             if !read_only {

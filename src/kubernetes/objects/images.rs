@@ -345,7 +345,7 @@ mod tests {
         assert_eq!(local.required_arch(), None);
         let chosen = local.choose(&specs(chain("true", Some("chain/chaind:1")))).unwrap();
         assert_eq!((local.built.len(), chosen.len()), (1, 2));
-        let image = &chosen[&("a-1".to_owned(), "core".to_owned())];
+        let image = &chosen[&("a-1".into(), "core".to_owned())];
         assert!(image.name.starts_with("trialnet.local/true:") && image.pull == PullPolicy::Never);
         assert!(!image.has_agent, "the agent's image comes from a registry");
         assert_eq!(local.required_arch(), Some(kind().arch));

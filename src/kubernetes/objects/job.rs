@@ -39,7 +39,7 @@ pub fn pod_name(job: &str) -> String {
 #[must_use]
 pub fn spec(job: &Job) -> NodeSpec {
     NodeSpec {
-        name: job.node.clone().unwrap_or_else(|| CONTAINER.to_owned()),
+        name: job.node.clone().unwrap_or_else(|| CONTAINER.into()),
         components: vec![trialnet_model::definition::spec::Component {
             name: CONTAINER.to_owned(),
             program: job.program.clone(),

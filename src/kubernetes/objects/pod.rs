@@ -12,8 +12,8 @@ use trialnet_host::binary::AGENT_PATH;
 use trialnet_model::containers::{INSTALL, RECEIVE};
 use trialnet_model::definition::spec::{Addresses, Component, NodeSpec};
 use trialnet_model::error::InfraError;
+use trialnet_model::{MEMORY_STORAGE, NodeName, Persistence, PullPolicy};
 use trialnet_secrets::POD_PREFIX;
-use trialnet_model::{MEMORY_STORAGE, Persistence, PullPolicy};
 
 use super::files::{MountedFiles, large_files_directory, spec_file};
 use super::manifest::{remove_unset, with};
@@ -417,7 +417,7 @@ pub(super) fn data_mount(volume: &str) -> Value {
 }
 
 /// Builds a PersistentVolumeClaim for one volume of a node, with the configured size and storage class.
-pub(super) fn claim(metadata: &Value, node: &str, options: &Options) -> Manifest {
+pub(super) fn claim(metadata: &Value, node: &NodeName, options: &Options) -> Manifest {
     options.build_for::<PersistentVolumeClaim>(
         Some(node),
         json!({

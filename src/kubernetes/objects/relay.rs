@@ -50,7 +50,7 @@ pub(crate) fn stateful_sets(remote: &[ExposedCluster], options: &Options) -> Vec
 }
 
 /// Returns the name of the StatefulSet of a node's relay.
-pub(crate) fn relay_name(node: &str) -> String {
+pub(crate) fn relay_name(node: &NodeName) -> String {
     format!("{node}-relay")
 }
 

@@ -550,7 +550,7 @@ fn uploads_must_fit_into_the_volume() {
 fn invalid_node_specs_are_rejected() {
     for (change, part) in [
         ((|spec| spec.name = "Not-0".into()) as fn(&mut NodeSpec), "name"),
-        (|spec| spec.name = format!("n{}", "x".repeat(60)), "name"),
+        (|spec| spec.name = format!("n{}", "x".repeat(60)).into(), "name"),
         (|spec| spec.components.clear(), "component"),
         (|spec| spec.components[1].name = "core".into(), "core"),
         (|spec| spec.components[1].name = "install".into(), "install"),

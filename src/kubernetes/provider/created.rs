@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::api::ListParams;
 use kube::config::Kubeconfig;
 use tokio::time::Instant;
-use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_host::env;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::{Kubernetes, Provider};
 
 use super::{Cluster, Flags};

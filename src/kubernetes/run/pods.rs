@@ -94,7 +94,7 @@ impl RunPods {
         drop(self.records.send(record.into()));
     }
 
-    pub(crate) fn require_pod(&self, node: &str) -> Result<Pod, InfraError> {
+    pub(crate) fn require_pod(&self, node: &NodeName) -> Result<Pod, InfraError> {
         let pod = self.watcher.pod_of(node);
         pod.ok_or_else(|| InfraError::new(InfraCode::Io, format!("{node} currently has no pod")).on_node(node))
     }
@@ -106,7 +106,7 @@ impl RunPods {
     }
 
     /// Resolves when a node's pod is replaced or deleted, or one of the named `containers` exits or restarts.
-    pub(crate) async fn wait_for_replacement(&self, node: &str, containers: &[String]) -> Replacement {
+    pub(crate) async fn wait_for_replacement(&self, node: &NodeName, containers: &[String]) -> Replacement {
         let mut watcher = self.watcher.clone();
         let before = watcher.with_view(|view| identities(view, node, containers));
         loop {
@@ -122,7 +122,12 @@ impl RunPods {
 
     /// Returns a local address that is port-forwarded to a node's named port, even after its pod is replaced.
     /// `tunnel_port` is that of the supervisor which carries the connections, if the pod has one.
-    pub(crate) fn endpoint(&self, node: &str, port: &str, tunnel_port: Option<u16>) -> Result<Endpoint, InfraError> {
+    pub(crate) fn endpoint(
+        &self,
+        node: &NodeName,
+        port: &str,
+        tunnel_port: Option<u16>,
+    ) -> Result<Endpoint, InfraError> {
         let mut forwards = lock(&self.port_forwards);
         let entry = match forwards.entry((node.to_owned(), port.to_owned())) {
             Entry::Occupied(open) => return Ok(open.get().endpoint()),
@@ -150,12 +155,12 @@ impl RunPods {
         Ok(run_on_host(exe, run, Task::from_exec(exec, directory)).await?.last)
     }
 
-    pub(crate) fn log(&self, node: &str, container: &str) -> PathBuf {
+    pub(crate) fn log(&self, node: &NodeName, container: &str) -> PathBuf {
         log_path(&self.run_dir, node, container)
     }
 
     /// Waits until a node's log files contain everything that its containers have written so far.
-    pub(crate) async fn sync_logs(&self, node: &str) -> Result<(), InfraError> {
+    pub(crate) async fn sync_logs(&self, node: &NodeName) -> Result<(), InfraError> {
         let synced = match &self.logs {
             Some(logs) => logs.sync(node).await,
             None => Err(LogGap::Stopped),
@@ -199,7 +204,7 @@ impl RunPods {
 }
 
 /// Returns the identity of each of a node's `containers`, and whether it is running; `None` if it does not exist.
-fn identities(view: &NamespaceView, node: &str, containers: &[String]) -> Vec<Option<(ContainerIdentity, bool)>> {
+fn identities(view: &NamespaceView, node: &NodeName, containers: &[String]) -> Vec<Option<(ContainerIdentity, bool)>> {
     let pod = view.pod_of(node);
     containers.iter().map(|name| pod?.identity(name)).collect()
 }

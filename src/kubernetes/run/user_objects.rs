@@ -7,10 +7,10 @@ mod releases;
 
 use serde_json::Value;
 use tokio::sync::OnceCell;
-use trialnet_files::template_text;
 use trialnet_backend::{BoxFuture, Objects};
-use trialnet_model::error::{Context as _, InfraCode, InfraError};
+use trialnet_files::template_text;
 use trialnet_model::definition::template_text::TemplateText;
+use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::kubernetes::objects::Change;
 
 pub use self::cluster_scoped::Owner;
@@ -128,6 +128,9 @@ impl Objects for UserObjects {
 }
 
 fn read_manifests(texts: &[TemplateText]) -> Result<Vec<String>, InfraError> {
-    let read: Result<_, _> = texts.iter().map(|text| template_text::read(text).map(str::to_owned)).collect();
+    let read: Result<_, _> = texts
+        .iter()
+        .map(|text| template_text::read(text).map(str::to_owned))
+        .collect();
     read.context(InfraCode::ObjectInvalid, "cannot read a manifest")
 }

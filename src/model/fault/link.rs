@@ -20,10 +20,10 @@ pub struct LinkId {
 impl LinkId {
     /// Returns the link over which a node reaches its own advertised address. No fault applies to it.
     #[must_use]
-    pub fn to_self(node: &str, port: &str) -> Self {
+    pub fn to_self(node: &NodeName, port: &str) -> Self {
         Self {
-            from: node.to_owned(),
-            to: node.to_owned(),
+            from: node.clone(),
+            to: node.clone(),
             port: port.to_owned(),
         }
     }

@@ -15,7 +15,9 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Action, Condition, Expect, Fault, FaultDuration, Impairment, NodeName, OnRestart, Plan, Step, Targets};
+use crate::{
+    Action, Condition, Expect, Fault, FaultDuration, Impairment, NodeName, OnRestart, Plan, Step, StepId, Targets,
+};
 
 /// A position in the sequence of steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -304,7 +306,7 @@ impl FaultTimeline {
 }
 
 /// Returns the IDs of the faults that have certainly ended once `step` has finished.
-fn faults_over_after(step: &Step) -> &[String] {
+fn faults_over_after(step: &Step) -> &[StepId] {
     match &step.action {
         Action::Fault(fault) if fault.duration == FaultDuration::Immediate => std::slice::from_ref(&fault.id),
         Action::Heal { faults } => faults,

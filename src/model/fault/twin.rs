@@ -20,7 +20,7 @@ impl Node {
     /// Returns the name of the twin of `validator`, such as `validator-0-twin`.
     #[must_use]
     pub fn twin_name(validator: &str) -> NodeName {
-        format!("{validator}-twin")
+        format!("{validator}-twin").into()
     }
 
     /// Returns whether the node is a second instance of a validator.

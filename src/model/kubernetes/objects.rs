@@ -8,13 +8,13 @@ use serde_json::Value;
 
 use crate::definition::template_text::TemplateText;
 use crate::record::reading::Predicate;
-use crate::{Capability, Ms, NodeName, Plan, Window};
+use crate::{Capability, GroupName, Ms, NodeName, Plan, Window};
 
 /// A group whose pods come from the user's manifests or Helm chart. Trialnet treats them as attached pods.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployedGroup {
     /// The name of the group, which is also the name of its Helm release.
-    pub name: String,
+    pub name: GroupName,
     /// The group's nodes, including those that get a pod only in a later step.
     pub nodes: Vec<NodeName>,
     /// How many of the nodes have a pod at first.
@@ -120,7 +120,7 @@ pub struct StepChange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupState {
     /// The name of the group.
-    pub name: String,
+    pub name: GroupName,
     /// The version of its nodes; a key of [`Plan::versions`].
     pub version: String,
     /// How many of its nodes have a pod.
@@ -134,7 +134,7 @@ pub struct ResourceCheck {
     pub object: String,
     /// The deployed group whose cluster has the object; `None` for the primary cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group: Option<String>,
+    pub group: Option<GroupName>,
     /// The JSON pointer of the field.
     pub pointer: String,
     /// The test of the field's value.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::NodeName;
 use crate::plan::command::CommandLine;
 
 /// The sources and the destination of a network's data. All paths are absolute, and on the host.
@@ -16,7 +17,7 @@ pub struct Data {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest_digest: Option<String>,
     /// The nodes and services that start from the saved state, each with its last height (0 for a service).
-    pub heights: BTreeMap<String, u64>,
+    pub heights: BTreeMap<NodeName, u64>,
     /// The hashes of the saved state's history, which no node may contradict.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub hashes: SavedHashes,
@@ -32,10 +33,10 @@ pub struct Data {
     /// The nodes and services that trialnet has killed before they had shut down, so that they may have lost data. Only
     /// the plan in a saved state has any.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub killed: BTreeSet<String>,
+    pub killed: BTreeSet<NodeName>,
     /// The directories that are copied into the homes of nodes, by node name.
     #[serde(default)]
-    pub directories: BTreeMap<String, DataDirectory>,
+    pub directories: BTreeMap<NodeName, DataDirectory>,
     /// The genesis in one of the `directories`, which all nodes get unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub genesis: Option<ReadyMadeGenesis>,
@@ -48,7 +49,7 @@ pub struct Data {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversion {
     /// The validator, which has the data.
-    pub node: String,
+    pub node: NodeName,
     /// The template of the arguments with which the validator starts once. It must then make blocks alone.
     pub args: CommandLine,
 }

@@ -12,7 +12,7 @@ use crate::plan::clients::KubeService;
 use crate::record::assertions::{OUTPUT_PLACEHOLDER, OUTPUT_VARIABLE};
 use crate::record::reading::Predicate;
 use crate::series::{BuiltinSeries, SeriesCondition};
-use crate::{Bounds, Ms, NodeName, definition};
+use crate::{Bounds, Ms, NodeName, StepId, definition};
 
 /// The content of an `expect` step: a condition that must hold on some nodes within a time window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -112,12 +112,12 @@ pub enum Condition {
     /// The chain commits no new blocks while a fault is active.
     Halt {
         /// The ID of the fault that causes the halt.
-        of: String,
+        of: StepId,
     },
     /// The targets of a fault have caught up with the chain after the fault was reverted.
     Recovery {
         /// The ID of the fault whose targets must catch up.
-        of: String,
+        of: StepId,
     },
     /// A statistic of a series. Those of a load are [`Self::Load`].
     Series(Box<SeriesCondition>),
@@ -144,12 +144,12 @@ pub enum Condition {
     /// The transaction of a `tx` step is committed, once, and on every node.
     Tx {
         /// The ID of the `tx` step that sent the transaction.
-        of: String,
+        of: StepId,
     },
     /// The packet of a transfer is in this state.
     Packet {
         /// The ID of the `tx` step that sent the transfer.
-        of: String,
+        of: StepId,
         /// The required state.
         state: crate::plan::ibc::PacketState,
     },
@@ -157,7 +157,7 @@ pub enum Condition {
     /// For the committed share, `within` is the time that the last transactions may take.
     Load {
         /// The ID of the load.
-        of: String,
+        of: StepId,
         /// What the load must achieve.
         goal: crate::record::load::LoadGoal,
     },

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{Action, Ms, NodeName, Plan, Step};
+use crate::{Action, Ms, NodeName, Plan, Step, StepId};
 
 /// A `propose` step. At least one of `message` and `params` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Propose {
     /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
-    pub id: String,
+    pub id: StepId,
     /// The messages to execute, in the form of [`Messages::template`](crate::Messages::template).
     pub message: Option<Value>,
     /// A table of the parameters to change for each module. Every string is a template.

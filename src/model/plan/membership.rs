@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Ms, NodeName};
+use crate::{Ms, NodeName, StepId};
 
 /// A step that adds validators, removes them or changes their power.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
-    pub id: String,
+    pub id: StepId,
     /// Whether the changes are requested directly, or result from jailing or unjailing.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub by: ChangeMethod,

@@ -9,10 +9,7 @@ use crate::definition::{Component, Definition, Executable};
 use crate::plan::binary::Download;
 use crate::plan::command::CommandLine;
 use crate::quorum::{ConsensusModel, QuorumFraction};
-use crate::{Attach, Fault, Invariant, Ms, Resources};
-
-/// A name such as `validator-0`: the group's name, a dash, the index in the group. Unique in a plan.
-pub type NodeName = String;
+use crate::{Attach, Fault, GroupName, Invariant, Ms, NodeName, Resources};
 
 /// The network as the scenario describes it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -359,7 +356,7 @@ pub struct Node {
     /// The node's unique name.
     pub name: NodeName,
     /// The name of the node's group in the scenario.
-    pub group: String,
+    pub group: GroupName,
     /// Whether the node is a validator or a full node.
     pub role: Role,
     /// Voting power in the genesis; 0 for non-validators.

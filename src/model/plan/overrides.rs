@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::plan::command::CommandLine;
-use crate::{Node, NodeName};
+use crate::{GroupName, Node, NodeName};
 
 /// A scenario's own chain ID, genesis, accounts and process settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub struct Overrides {
     /// The settings of the nodes that run a version, by version name.
     pub versions: BTreeMap<String, ProcessSettings>,
     /// The settings of the nodes of a group, by group name.
-    pub groups: BTreeMap<String, ProcessSettings>,
+    pub groups: BTreeMap<GroupName, ProcessSettings>,
     /// The settings that upgrades have added to a node, in order. Filled only while the engine renders an upgrade.
     #[serde(skip)]
     pub upgrades: BTreeMap<NodeName, Vec<ProcessSettings>>,

@@ -6,7 +6,7 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
 use crate::quorum::ConsensusModel;
-use crate::{Action, NodeName, Plan, Repeat, Step, StepQuorum, TxBody, Version};
+use crate::{Action, NodeName, Plan, Repeat, Step, StepId, StepQuorum, TxBody, Version};
 
 /// The resources that a network gets before its start although no step of its scenario needs them, because they cannot
 /// be added to running nodes. The nodes that such steps may start are among the network's nodes.
@@ -68,7 +68,7 @@ impl Plan {
             return;
         };
         // No valid ID has a space.
-        let released = format!("{id} (refused step {})", refused.index + 1);
+        let released = StepId::from(format!("{id} (refused step {})", refused.index + 1));
         match &mut refused.action {
             Action::Tx(tx) => tx.id.clone_from(&released),
             Action::Propose(proposal) => proposal.id.clone_from(&released),

@@ -60,7 +60,7 @@ impl Service {
     /// Returns the name of the gateway through which this service reaches `network`.
     #[must_use]
     pub fn gateway_to(&self, network: &str) -> NodeName {
-        format!("{}-{network}", self.name)
+        format!("{}-{network}", self.name).into()
     }
 }
 

@@ -6,7 +6,7 @@ use crate::codes::FindingCode;
 use crate::codes::scenario::CONTRADICTION;
 use crate::plan::command::Place;
 use crate::plan::{membership, upgrade};
-use crate::{Condition, Expect, Fault, Ms, NodeName};
+use crate::{Condition, Expect, Fault, Ms, NodeName, StepId};
 
 /// One step of the scenario.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,14 +15,14 @@ pub struct Step {
     pub index: usize,
     /// The ID by which other steps refer to this step. For a fault, it defaults to `step-N`, where N is the step's
     /// number.
-    pub id: Option<String>,
+    pub id: Option<StepId>,
     /// A display name.
     pub name: Option<String>,
     /// The condition to wait for before the step starts.
     pub when: Option<StartCondition>,
     /// The ID of a fault during which the step's expectation must be met, even if Kubernetes decides when it ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub during: Option<String>,
+    pub during: Option<StepId>,
     /// Whether the run continues if this step's expectation fails (`continue = true`).
     pub continue_on_failure: bool,
     /// The code of a finding that must occur while the step runs. The step then succeeds, and otherwise it fails.
@@ -90,7 +90,7 @@ impl Step {
 
     /// Returns the ID of the step's fault if the step allows the chain to stall while that fault is active.
     #[must_use]
-    pub fn stalling_fault(&self) -> Option<&str> {
+    pub fn stalling_fault(&self) -> Option<&StepId> {
         match &self.action {
             Action::Fault(fault) if self.allows(FindingCode::LivenessStall.as_str()) => Some(&fault.id),
             _ => None,
@@ -99,7 +99,7 @@ impl Step {
 
     /// For an `expect.halt` step, returns the ID of the fault or validator change that must halt the chain.
     #[must_use]
-    pub fn expected_halt(&self) -> Option<&str> {
+    pub fn expected_halt(&self) -> Option<&StepId> {
         match &self.action {
             Action::Expect(Expect {
                 condition: Condition::Halt { of },
@@ -128,7 +128,7 @@ pub enum StartCondition {
     /// Waits until `nodes` nodes of an upgrade have passed their health check; the step fails after `within`.
     Moved {
         /// The ID of the `upgrade` step.
-        of: String,
+        of: StepId,
         /// The number of upgraded nodes to wait for.
         nodes: usize,
         /// How long to wait for the upgraded nodes.
@@ -150,7 +150,7 @@ pub enum Action {
     /// Reverts active faults. The step ends when a probe has verified the revert.
     Heal {
         /// The IDs of the faults to heal.
-        faults: Vec<String>,
+        faults: Vec<StepId>,
     },
     /// Corrupts files of stopped nodes. The corruption is never reverted.
     CorruptFiles(Corrupt),
@@ -186,7 +186,7 @@ pub enum Action {
     /// Waits until an earlier step that runs in the background has finished.
     Join {
         /// The background step's id.
-        id: String,
+        id: StepId,
         /// How long to wait for the background step.
         within: Ms,
     },
@@ -228,7 +228,7 @@ impl Action {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Load {
     /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
-    pub id: String,
+    pub id: StepId,
     /// Transactions per second; for a ramp, those of its last stage.
     pub rate: f64,
     /// For a ramp, the rates of its stages, which share `duration` equally; otherwise empty. A ramp ends after the
@@ -313,7 +313,7 @@ impl Load {
     #[must_use]
     pub fn for_blocks() -> Self {
         Self {
-            id: "[blocks]".to_owned(),
+            id: "[blocks]".into(),
             rate: 0.0,
             ramp: Vec::new(),
             duration: None,
@@ -331,7 +331,7 @@ impl Load {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tx {
     /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
-    pub id: String,
+    pub id: StepId,
     /// The transaction's payload.
     pub body: TxBody,
     /// The node to which the transaction is sent.
@@ -347,7 +347,7 @@ pub struct Tx {
 
 impl Tx {
     /// Creates a transaction that must succeed.
-    pub fn new(id: impl Into<String>, body: TxBody, node: impl Into<NodeName>) -> Self {
+    pub fn new(id: impl Into<StepId>, body: TxBody, node: impl Into<NodeName>) -> Self {
         Self {
             id: id.into(),
             body,
@@ -424,7 +424,7 @@ impl Messages {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
     /// The ID of the `tx` step that deployed the contract.
-    pub contract: String,
+    pub contract: StepId,
     /// The call data, in hex.
     pub input: String,
 }
@@ -433,7 +433,7 @@ pub struct Call {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corrupt {
     /// The step's ID, by default `step-N` for step number N. This ID and the seed determine which bytes are corrupted.
-    pub id: String,
+    pub id: StepId,
     /// The nodes whose files are corrupted. An earlier `kill` or `stop` must keep them down.
     pub nodes: Vec<NodeName>,
     /// A file pattern relative to the node's home volume; `*` matches any part of a name.
@@ -455,7 +455,7 @@ impl Corrupt {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// The ID of the `snapshot` step that saves or saved this snapshot, by default `step-N` for step number N.
-    pub id: String,
+    pub id: StepId,
     /// The nodes whose data is saved or restored.
     pub nodes: Vec<NodeName>,
     /// Whether the step restores snapshots instead of saving them. A restore may lower the nodes' heights.

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Fault, Ms, NodeName};
+use crate::{Fault, Ms, NodeName, StepId};
 
 /// An `upgrade` step: restarts nodes on their existing data with another version, other settings or both. The version
 /// may be newer or older.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Upgrade {
     /// The step's ID; if the scenario gives none, `step-N`, where N is the step's number.
-    pub id: String,
+    pub id: StepId,
     /// The target version; a key of [`crate::Plan::versions`].
     pub to: String,
     /// The configuration, environment and arguments that the upgrade adds to the nodes.
@@ -19,7 +19,7 @@ pub struct Upgrade {
     pub settings: Settings,
     /// If this step is a rollback, the ID of the earlier upgrade whose version and settings it undoes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub undoes: Option<String>,
+    pub undoes: Option<StepId>,
     /// Set if the step swaps the consensus keys and signing state of two nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyMove>,
@@ -39,7 +39,7 @@ pub struct Upgrade {
     pub supervised: bool,
     /// For nodes that replay the chain, the ID of the earlier step at whose upgrade height they must halt first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replays: Option<String>,
+    pub replays: Option<StepId>,
     /// How the nodes are divided into batches.
     pub strategy: Strategy,
     /// The groups of nodes that are upgraded together, in upgrade order.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::StepId;
 use crate::plan::inputs::GeneratedTx;
 
 /// An event of the generated inputs to one node.
@@ -25,7 +26,7 @@ pub enum InputEvent {
         error: Option<String>,
     },
     /// The load with this ID has submitted all of its recorded transactions, and none is pending.
-    Replayed(String),
+    Replayed(StepId),
     /// The node has answered reads and simulations since the last such event.
     Reads {
         /// The number of responses.

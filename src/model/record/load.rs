@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Ms;
 use crate::histogram::{self, Histogram};
+use crate::{Ms, StepId};
 
 /// The shortest period over which a load's rate is compared, in block times. Commits arrive one block at a time.
 pub const MIN_BLOCKS: u64 = 5;
@@ -199,7 +199,7 @@ impl fmt::Display for Limit {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LoadPeriod {
     /// The ID of the load.
-    pub load: String,
+    pub load: StepId,
     /// `total`, or `before`, `during` or `after` with the ID of a fault; for a ramp, `stage` with its number.
     pub name: String,
     /// The length of the period.
@@ -222,7 +222,7 @@ pub struct LoadPeriod {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RampReport {
     /// The ID of the load.
-    pub load: String,
+    pub load: StepId,
     /// The offered transactions per second of the last stage with which the chain kept up; `None` if there is none.
     pub sustained: Option<f64>,
     /// What held the next stage down; `None` if the ramp ended before it found a limit.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use itertools::Itertools as _;
 
-use crate::Stress;
 use crate::error::{InfraCode, InfraError};
+use crate::{StepId, Stress};
 
 /// The circumstances of an OOM kill in a container.
 #[derive(Clone, Copy, Debug)]
@@ -30,8 +30,8 @@ impl OomKill<'_> {
     /// Returns the infrastructure error, or `None` if the component reached its declared limit by itself. `stressors`
     /// are those that ran in the container, by fault ID.
     #[must_use]
-    pub fn infra_error(self, stressors: &BTreeMap<String, Stress>) -> Option<InfraError> {
-        let describe = |(fault, stress): (&String, &Stress)| match stress {
+    pub fn infra_error(self, stressors: &BTreeMap<StepId, Stress>) -> Option<InfraError> {
+        let describe = |(fault, stress): (&StepId, &Stress)| match stress {
             Stress { memory: 1.., .. } => Some(format!("stress `{fault}`")),
             // The volume that it fills is in memory.
             Stress { fill: Some(_), .. } => Some(format!("disk_fill `{fault}`")),

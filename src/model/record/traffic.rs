@@ -171,7 +171,7 @@ mod tests {
     }
 
     fn routes(a: &[Socket], b: &[Socket]) -> Vec<String> {
-        let sockets = BTreeMap::from([("a".to_owned(), a.to_vec()), ("b".to_owned(), b.to_vec())]);
+        let sockets = BTreeMap::from([("a".into(), a.to_vec()), ("b".into(), b.to_vec())]);
         let text = |route: Bypass| format!("{} {} {}", route.from.unwrap(), route.to, route.address);
         direct_routes(&sockets).into_iter().map(text).collect()
     }

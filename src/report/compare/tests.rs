@@ -11,8 +11,8 @@ pub(crate) fn run(mut report: Report, throughput: f64, latency: f64) -> RunMetri
     let series = |series: BuiltinSeries, node: Option<&str>, statistic, value| SeriesReport {
         name: series.as_str().to_owned(),
         unit: series.unit(),
-        node: node.map(str::to_owned),
-        load: matches!(series, BuiltinSeries::Throughput | BuiltinSeries::Latency).then(|| "[load]".to_owned()),
+        node: node.map(Into::into),
+        load: matches!(series, BuiltinSeries::Throughput | BuiltinSeries::Latency).then(|| "[load]".into()),
         statistics: [(statistic, value)].into(),
     };
     report.series = vec![
@@ -91,7 +91,7 @@ fn a_threshold_needs_evidence() {
     assert_eq!(check(|report| report.series.clear()), Verdict::Inconclusive);
     let limit_load = |report: &mut Report| {
         report.load = vec![LoadPeriod {
-            load: "[load]".to_owned(),
+            load: "[load]".into(),
             name: "total".to_owned(),
             duration_ms: 1,
             offered: 60.0,

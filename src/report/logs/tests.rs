@@ -136,7 +136,7 @@ fn notable_messages_are_new_more_frequent_or_only_on_the_failing_node() {
         interval: START + 10_000..START + 20_000,
         steady_since: Some(START + 1000),
         is_stall: false,
-        node: Some("b".to_owned()),
+        node: Some("b".into()),
     };
     let messages = notable::find(&index, &index.excerpt(&cause.interval, u64::MAX / 2).lines, &cause);
     let found = messages

@@ -8,7 +8,7 @@ use trialnet_judge::Judge;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::{Phase, Record, TimedRecord, UpgradeState};
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{BackendKind, Ms, Node, NodeName, Plan, Targets, codes};
+use trialnet_model::{BackendKind, Ms, Node, NodeName, Plan, StepId, Targets, codes};
 
 use super::lanes::{Curves, Lane};
 use super::log_data::LogData;
@@ -66,11 +66,11 @@ pub(crate) struct PageData {
     /// The nodes of each cluster, as text; empty if no group names a cluster.
     clusters: Vec<String>,
     /// Descriptions of the faults that have started, by ID.
-    fault_descriptions: BTreeMap<String, String>,
+    fault_descriptions: BTreeMap<StepId, String>,
     /// The IDs of the faults that upgrade steps use internally to restart nodes. The page labels them as upgrades.
-    upgrade_faults: Vec<String>,
+    upgrade_faults: Vec<StepId>,
     /// The IDs of the faults that restart their target nodes by themselves, so that there is nothing to heal.
-    restart_faults: Vec<String>,
+    restart_faults: Vec<StepId>,
     /// The title of each finding code.
     titles: BTreeMap<String, &'static str>,
     logs: LogData,
@@ -95,7 +95,7 @@ pub(crate) struct PageData {
 
 #[derive(Clone, Debug, Serialize)]
 struct LoadPoint {
-    id: String,
+    id: StepId,
     at: i64,
     sent: u64,
     accepted: u64,
@@ -333,7 +333,7 @@ impl Collector {
         let (plan, timeline, report) = (&self.state.plan, &self.timeline, self.report(progress));
         let (zero, width) = (self.ready().unwrap_or(0), self.bucket_width());
         let started = report.faults.iter().filter(|one| one.planned_ms.is_some());
-        let started: BTreeSet<&String> = started.map(|one| &one.id).collect();
+        let started: BTreeSet<&StepId> = started.map(|one| &one.id).collect();
         // The targets of a fault on the proposer are only in the report.
         let fault_descriptions = (plan.every_fault())
             .filter(|fault| matches!(fault.targets, Targets::Nodes(_)) && started.contains(&fault.id))

@@ -80,8 +80,8 @@ impl Curves {
             });
             lane.is_shown |= is_remarkable(&series, plan);
             let label = [
-                series.node,
-                series.load,
+                series.node.map(String::from),
+                series.load.map(String::from),
                 statistic.map(|statistic| statistic.to_string()),
             ];
             let points = points.iter().map(|(at, value)| (at - zero, *value)).collect();

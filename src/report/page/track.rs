@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use trialnet_model::histogram::Histogram;
 use trialnet_logs::crash;
+use trialnet_model::histogram::Histogram;
 use trialnet_model::record::{NodeEvent, RpcFailure, Sample};
 use trialnet_model::{Node, NodeName, Role};
 

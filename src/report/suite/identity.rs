@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use trialnet_model::BackendKind;
 use trialnet_files::find_project_root;
+use trialnet_model::BackendKind;
 
 use crate::run_dir::{portable_path, relative_path};
 use crate::text::prefixed;

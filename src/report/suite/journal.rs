@@ -10,11 +10,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use fs_err as fs;
 use serde::{Deserialize, Serialize};
-use trialnet_secrets as secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{ReadError, Versioned};
 use trialnet_model::verdict::Report;
 use trialnet_model::{Ms, ScenarioPlan};
+use trialnet_secrets as secrets;
 
 use super::failures::Failure;
 use super::identity::{Checksums, SelectedRun};

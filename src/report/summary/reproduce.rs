@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use trialnet_secrets as secrets;
 use trialnet_model::record::reading::text_of;
 use trialnet_model::verdict::Report;
 use trialnet_model::{BackendKind, Plan};
+use trialnet_secrets as secrets;
 
 use crate::run_dir::portable_path;
 

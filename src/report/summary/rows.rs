@@ -214,12 +214,12 @@ mod tests {
     #[test]
     fn migrations_are_listed_slowest_first() {
         let node = |node: &str, migration_ms| MoveReport {
-            node: node.to_owned(),
+            node: node.into(),
             migration_ms,
             ..MoveReport::default()
         };
         let mut upgrade = UpgradeReport {
-            id: "v2".to_owned(),
+            id: "v2".into(),
             step: 0,
             to: "2".to_owned(),
             nodes: vec![node("a", None)],

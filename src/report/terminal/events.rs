@@ -6,7 +6,7 @@ use trialnet_model::record::{
     Event, FaultState, MembershipState, NodeEvent, Phase, ProposalState, Record, StepState, TxEvent, UpgradeState,
 };
 use trialnet_model::verdict::Class;
-use trialnet_model::{Ms, count};
+use trialnet_model::{Ms, NodeName, count};
 
 use crate::describe::{describe_exit, describe_power, describe_when};
 use crate::finding;
@@ -186,7 +186,7 @@ fn describe_step(run: &RunState, step: usize, state: &StepState, at: Ms) -> Stri
     format!("{} {result}{}", run.step_number(step), time.unwrap_or_default())
 }
 
-fn describe_fault_state(state: FaultState, targets: &[String]) -> String {
+fn describe_fault_state(state: FaultState, targets: &[NodeName]) -> String {
     match state {
         FaultState::Planned => format!("planned on {}", format_node_names(targets)),
         FaultState::Injected => "injected".to_owned(),

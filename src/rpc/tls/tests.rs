@@ -22,7 +22,7 @@ const OWN_CA: Option<&str> = Some("{{ tls.ca }}");
 fn variables(seed: u64) -> Variables {
     let mut addresses = Addresses::default();
     let node = node_addresses([127, 99, 0, 1].into(), "node.invalid");
-    addresses.nodes.insert("validator-0".to_owned(), node);
+    addresses.nodes.insert("validator-0".into(), node);
     let certificate = describe_certificate(&addresses, |name| Sha256::digest(format!("{seed} {name}")).into());
     Variables::default().with("tls", &certificate)
 }

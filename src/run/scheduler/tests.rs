@@ -47,7 +47,7 @@ fn event(record: Record) -> Event {
 
 fn cpu_wait() -> Event {
     event(Record::CpuWait {
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         component: "cometbft".to_owned(),
         wait: CpuWait::default(),
     })
@@ -235,7 +235,7 @@ async fn only_a_measured_shortage_beside_other_runs_is_starvation() {
                 observe(
                     second,
                     Record::CpuWait {
-                        node: node.to_owned(),
+                        node: node.into(),
                         component: String::new(),
                         wait,
                     },

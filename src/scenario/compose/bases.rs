@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use trialnet_chain::ChainSet;
-use trialnet_model::codes::scenario as code;
 use trialnet_files::text::{self, MAX_TOML};
+use trialnet_model::codes::scenario as code;
 
 use super::merge::merge;
 use crate::diag::{Problem, did_you_mean};

@@ -91,7 +91,7 @@ pub(super) fn mesh(powers: &[u64]) -> PlanBuilder {
 
 fn node(index: usize, power: u64) -> Node {
     Node {
-        name: format!("node-{index}"),
+        name: format!("node-{index}").into(),
         group: "node".into(),
         role: if power > 0 { Role::Validator } else { Role::Full },
         power,
@@ -110,7 +110,7 @@ fn four_validators() -> PlanBuilder {
 }
 
 fn names(nodes: &[usize]) -> Vec<NodeName> {
-    nodes.iter().map(|node| format!("node-{node}")).collect()
+    nodes.iter().map(|node| format!("node-{node}").into()).collect()
 }
 
 fn secs(secs: u64) -> Ms {
@@ -199,7 +199,7 @@ impl PlanBuilder {
             step: index,
             after: secs(*after),
             fault: Fault {
-                id: format!("{}.{}", fault.id, more + 2),
+                id: format!("{}.{}", fault.id, more + 2).into(),
                 ..fault.clone()
             },
         });
@@ -219,7 +219,7 @@ impl PlanBuilder {
 
     pub(super) fn heal(self, ids: &[&str]) -> Self {
         self.step(Action::Heal {
-            faults: ids.iter().map(|id| (*id).to_owned()).collect(),
+            faults: ids.iter().map(|id| (*id).into()).collect(),
         })
     }
 
@@ -235,7 +235,10 @@ impl PlanBuilder {
         let validator = format!("node-{node}");
         self.step(Action::Tx(Tx {
             id: "tx".into(),
-            body: TxBody::Power { validator, power },
+            body: TxBody::Power {
+                validator: validator.into(),
+                power,
+            },
             node: "node-0".into(),
             fails: None,
             from: None,
@@ -244,7 +247,7 @@ impl PlanBuilder {
 
     fn validators(self, id: &str, changes: &[(usize, u64)]) -> Self {
         let change = |(node, power): &(usize, u64)| PowerChange {
-            validator: format!("node-{node}"),
+            validator: format!("node-{node}").into(),
             power: *power,
         };
         self.step(Action::Membership(Membership {

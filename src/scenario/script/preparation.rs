@@ -73,7 +73,9 @@ pub(super) fn check(
 fn check_fault_node(running: &Plan, needed: &Plan, name: &NodeName) -> Result<(), Box<Problem>> {
     if running.node_index(name).is_none() {
         let mut nodes = needed.network.nodes.iter().filter(|node| node.name == *name);
-        let validator = nodes.find_map(|node| node.double_signs_as()).map_or("", String::as_str);
+        let validator = nodes
+            .find_map(|node| node.double_signs_as())
+            .map_or("", NodeName::as_str);
         let message = format!("the nodes have already started without `{name}` among their peers");
         return Err(lacks_resource(message, PreparedResource::Twins, validator));
     }

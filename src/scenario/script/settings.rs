@@ -125,11 +125,19 @@ impl Settings {
     }
 
     /// Adds `selectors` to the `prepare` table of the network of `plan`, which is created even if there are none.
-    fn add_prepared(&mut self, plan: &Plan, resource: PreparedResource, selectors: impl IntoIterator<Item = String>) {
+    fn add_prepared(
+        &mut self,
+        plan: &Plan,
+        resource: PreparedResource,
+        selectors: impl IntoIterator<Item = impl Into<String>>,
+    ) {
         self.0.unshare(plan, "prepare");
         self.0.create_table(&own_path(plan, &["prepare"]));
         let path = own_path(plan, &["prepare", resource.as_str()]);
-        for selector in selectors.into_iter().map(toml::Value::String) {
+        for selector in selectors
+            .into_iter()
+            .map(|selector| toml::Value::String(selector.into()))
+        {
             let mut selected = match self.0.get(&path) {
                 Some(toml::Value::Array(list)) => list,
                 single => single.into_iter().collect(),

@@ -172,7 +172,7 @@ fn a_fault_that_has_expired_no_longer_excludes_its_targets() {
     let mut script = start_session(&load("devnode", WAIT), &[]);
     send(&mut script, "kill = { nodes = ['validator-0'], for = '1m' }").unwrap();
     let position = Position {
-        ended_faults: ["kill-1".to_owned()].into(),
+        ended_faults: ["kill-1".into()].into(),
         idle: Ms::secs(1),
         ..Position::default()
     };

@@ -22,8 +22,12 @@ fn text() -> BoxedStrategy<String> {
     vec(piece, 0..8).prop_map(|pieces| pieces.concat()).boxed()
 }
 
-fn names() -> BoxedStrategy<Vec<String>> {
+fn texts() -> BoxedStrategy<Vec<String>> {
     vec(text(), 0..3).boxed()
+}
+
+fn names() -> BoxedStrategy<Vec<NodeName>> {
+    vec(text().prop_map_into(), 0..3).boxed()
 }
 
 fn time() -> BoxedStrategy<Ms> {
@@ -33,7 +37,7 @@ fn time() -> BoxedStrategy<Ms> {
 fn fault() -> BoxedStrategy<FaultSpec> {
     let value = prop_oneof![
         text().prop_map(toml::Value::from),
-        names().prop_map(toml::Value::from),
+        texts().prop_map(toml::Value::from),
         any::<i64>().prop_map(toml::Value::from),
         any::<bool>().prop_map(toml::Value::from),
         (-1e9..1e9_f64).prop_map(toml::Value::from),
@@ -81,7 +85,7 @@ fn action() -> BoxedStrategy<ActionSpec> {
     let change = prop_oneof![
         names().prop_map(MembershipSpec::Add),
         names().prop_map(MembershipSpec::Remove),
-        btree_map(text(), any::<u32>(), 0..3).prop_map(MembershipSpec::Powers),
+        btree_map(text().prop_map_into(), any::<u32>(), 0..3).prop_map(MembershipSpec::Powers),
     ];
     let condition = prop_oneof![
         (any::<u32>(), option::of(time())).prop_map(|(blocks, within)| ExpectSpec::Progress { blocks, within }),
@@ -90,14 +94,14 @@ fn action() -> BoxedStrategy<ActionSpec> {
     ];
     prop_oneof![
         1 => time().prop_map(ActionSpec::Wait),
-        1 => names().prop_map(ActionSpec::Heal),
+        1 => texts().prop_map(ActionSpec::Heal),
         1 => names().prop_map(|nodes| ActionSpec::Start { nodes }),
         1 => text().prop_map(|id| ActionSpec::Join { id }),
         1 => names().prop_map(|nodes| ActionSpec::Snapshot { nodes }),
         1 => text().prop_map(|of| ActionSpec::Restore { of }),
         1 => text().prop_map(|of| ActionSpec::Rollback { of }),
         1 => (text(), text(), any::<bool>())
-            .prop_map(|(operation, node, optional)| ActionSpec::Run { operation, node, optional }),
+            .prop_map(|(operation, node, optional)| ActionSpec::Run { operation, node: node.into(), optional }),
         2 => (change, option::of(time())).prop_map(|(change, within)| ActionSpec::Validators { change, within }),
         2 => upgrade().prop_map(ActionSpec::Upgrade),
         2 => condition.prop_map(ActionSpec::Expect),
@@ -126,7 +130,7 @@ fn when() -> BoxedStrategy<WhenSpec> {
 
 fn step() -> BoxedStrategy<StepSpec> {
     let labels = (option::of(text()), option::of(text()), option::of(text()));
-    (labels, option::of(when()), action(), any::<bool>(), names())
+    (labels, option::of(when()), action(), any::<bool>(), texts())
         .prop_map(|((network, id, name), when, action, background, allow)| StepSpec {
             network,
             id,

@@ -498,7 +498,7 @@ fn validate_scheduled_fault(
     }
     let id = raw.id.value().unwrap_or_else(|| format!("chaos-{}", index + 1));
     let ctx = StepContext {
-        id,
+        id: id.into(),
         no_repeat_reason: Some("a schedule needs a separate entry for each injection"),
         ..ctx.steps.context(0, keyword, key)
     };

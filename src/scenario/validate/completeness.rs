@@ -61,7 +61,7 @@ fn check_never_started(
         let example = if never.len() > 1 && never == all {
             format!("group:{name}")
         } else {
-            first.clone()
+            first.to_string()
         };
         let message = format!("no step starts {}", list(&names, 6));
         let help = format!("add a step `start = {{ nodes = [\"{example}\"] }}`, or remove `start = \"manual\"`");

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use trialnet_files::template_text;
 use trialnet_chain::definition::host_files::{MAX_SIZE, list_files};
 use trialnet_chain::{P2P, RPC};
+use trialnet_files::template_text;
+use trialnet_files::text::{self, MAX_TEMPLATE, MAX_TOML};
 use trialnet_model::Corrupt;
 use trialnet_model::codes::scenario as code;
-use trialnet_model::definition::{Component, Executable, FileSource, Handshake, Port};
 use trialnet_model::definition::template_text::TemplateText;
-use trialnet_files::text::{self, MAX_TEMPLATE, MAX_TOML};
+use trialnet_model::definition::{Component, Executable, FileSource, Handshake, Port};
 use trialnet_model::plan::binary::Download;
 use trialnet_template::{PLACEHOLDER, Variables};
 

@@ -92,7 +92,7 @@ pub(super) fn closing_steps(
     let mut steps = Vec::new();
     for step in ctx.unjoined_steps().filter(|step| ends_by_itself(step)) {
         if let Some(id) = &step.id {
-            steps.push(StepSpec::new(ActionSpec::Join { id: id.clone() }));
+            steps.push(StepSpec::new(ActionSpec::Join { id: id.to_string() }));
         } else {
             let message = format!("the nodes get another history after step {} has ended", step.index + 1);
             out.report(code::BACKGROUND, key, message, "waits for it", "give that step an `id`");

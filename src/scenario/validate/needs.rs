@@ -1,5 +1,6 @@
 //! Rejects the features that the nodes or a defined chain cannot provide.
 
+use trialnet_chain::Governance;
 use trialnet_model::capability::{Capability, Need, NodeKind, need};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::{NodeName, RpcData};
@@ -114,4 +115,20 @@ pub(super) fn require_known_keys(net: &CheckedNetwork, span: &Span, out: &mut Re
     }
     let message = "the chain definition does not say which node has which consensus key";
     out.reject_on_chain(span, message, "add `validator_id` to the definition")
+}
+
+/// Returns the chain's governance. If it has none, reports `message`, and advises to remove `subject`.
+pub(crate) fn require_governance(
+    net: &CheckedNetwork,
+    span: &Span,
+    subject: &str,
+    message: &str,
+    out: &mut Reporter<'_>,
+) -> Option<&'static dyn Governance> {
+    if let Some(governance) = net.chain?.capabilities().governance {
+        return Some(governance);
+    }
+    let chains = out.chains_with(|chain| chain.capabilities().governance.is_some());
+    let help = format!("remove {subject}; it only applies to {} chains", chains.titles());
+    out.reject_on_chain(span, message, &help)
 }

@@ -465,8 +465,8 @@ fn validate_group(
     let mut nodes = Vec::new();
     for (index, power) in (0..count).zip(powers) {
         nodes.push(Node {
-            name: format!("{name}-{index}"),
-            group: name.value.clone(),
+            name: format!("{name}-{index}").into(),
+            group: name.as_str().into(),
             role,
             power,
             version: version.clone(),

@@ -88,7 +88,7 @@ impl CheckedNetwork {
     }
 
     pub(crate) fn name(&self, node: usize) -> NodeName {
-        self.plan.node_names([&node]).concat()
+        self.plan.node_names([&node]).pop().unwrap_or_default()
     }
 
     pub(crate) fn names(&self, nodes: &Nodes) -> Vec<NodeName> {

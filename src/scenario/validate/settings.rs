@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Capability, Invariants, Ms, Outcome, Timeouts};
+use trialnet_model::{Capability, Invariants, Ms, NodeName, Outcome, Timeouts};
 
 use super::expectations::finality::{finality_timeout, validate_max_finality_stall};
 use super::network::kubernetes::validate_observe;
@@ -143,7 +143,7 @@ fn validate_outcome(net: &CheckedNetwork, raw: Option<&At<raw::Outcome>>, out: &
     raw.verdict.value().map(|verdict| Outcome {
         verdict,
         code: raw.code.value(),
-        node: raw.node.value(),
+        node: raw.node.value().map(NodeName::from),
         message_contains: raw.message_contains.value(),
         allowed_codes: only.then(|| raw::values(raw.allowed_codes.as_ref())),
     })

@@ -34,7 +34,7 @@ pub(crate) mod upgrade;
 mod wait;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, StartCondition, Step, Window};
+use trialnet_model::{Action, StartCondition, Step, StepId, Window};
 
 use self::context::{CheckedSteps, StepContext};
 use self::declared_failure::validate_fails_with;
@@ -126,7 +126,7 @@ fn add_step(
     prepare_for_step(&mut steps.net, table);
     let plain = steps.context(index, keyword, key);
     let ctx = StepContext {
-        id: table.id.value().unwrap_or(plain.id),
+        id: table.id.value().map_or(plain.id, StepId::from),
         background: table.background.value() == Some(true),
         may_fail: table.r#continue.value() == Some(true) || table.fails_with.is_some(),
         has_parse_error,
@@ -189,14 +189,14 @@ fn validate_step(
         | Action::Propose(_)
         | Action::Upgrade(_)
         | Action::Membership(_) => Some(ctx.id.clone()),
-        _ => step.id.value(),
+        _ => step.id.value().map(StepId::from),
     };
     Some(Step {
         index: ctx.index,
         id,
         name: step.name.value(),
         when,
-        during,
+        during: during.map(StepId::from),
         continue_on_failure: step.r#continue.value() == Some(true),
         fails_with: (step.fails_with.as_ref()).and_then(|code| validate_fails_with(ctx, code, &action, out)),
         background: ctx.background,
@@ -294,7 +294,7 @@ fn validate_when_upgraded(
     let most = upgrade.nodes().count() as u64;
     let nodes = out.number_in_range(&when.nodes_done, "nodes_done", 1, most)?;
     Some(StartCondition::Moved {
-        of: of.value.clone(),
+        of: of.as_str().into(),
         nodes: usize::try_from(nodes).ok()?,
         within: within?,
     })

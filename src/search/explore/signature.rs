@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
 use sha2::{Digest as _, Sha256};
+use trialnet_logs::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::NodeName;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::plan::explore::SIGNATURE_ID_LENGTH;
-use trialnet_logs::crash::{CAUSE_LABEL, FATAL_LINE_LABEL};
 use trialnet_model::record::{NodeEvent, Record};
 use trialnet_model::verdict::Finding;
 

@@ -9,7 +9,6 @@ use std::time::Instant;
 use trialnet_model::duration::format_short;
 use trialnet_model::error::with_causes;
 use trialnet_model::plan::explore::{Entry, Failure, Reproducer};
-use trialnet_secrets as secrets;
 use trialnet_model::record::json_line;
 use trialnet_model::stored::{Format, ReadError};
 use trialnet_model::sync::lock;
@@ -18,6 +17,7 @@ use trialnet_report::exploration::{PAGE, Results, scenario_path};
 use trialnet_report::run_dir::write_atomically;
 use trialnet_report::text::strip_controls;
 use trialnet_report::ui::Ui;
+use trialnet_secrets as secrets;
 
 use crate::candidate::Candidate;
 use crate::error::{Result, SearchError};

@@ -183,7 +183,7 @@ pub(super) fn wait(time: Ms) -> StepSpec {
 /// Returns the step that starts a node or a service.
 pub(super) fn start(name: &str) -> StepSpec {
     StepSpec::new(ActionSpec::Start {
-        nodes: vec![name.to_owned()],
+        nodes: vec![name.into()],
     })
 }
 

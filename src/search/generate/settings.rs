@@ -132,7 +132,7 @@ fn add_nodes(builder: &mut Builder<'_>, features: &Features, group: &str) {
         table["start"] = "manual".into();
         let node = format!("{LATE}-0");
         let catch_up = ExpectSpec::Lag {
-            nodes: vec![node.clone()],
+            nodes: vec![node.as_str().into()],
             at_most: 1,
             within: builder.timeout(),
         };

@@ -132,7 +132,7 @@ mod tests {
             let plan = base.check(candidate).unwrap();
             let restarts = |id: &str, node: &str| {
                 let mut faults = plan.faults().filter(|(_, fault)| fault.id == id);
-                faults.any(|(_, fault)| fault.targets.nodes().contains(&node.to_owned()))
+                faults.any(|(_, fault)| fault.targets.nodes().contains(&node.to_owned().as_str().into()))
             };
             let waits = |step: &CandidateStep| step.part == 5 && step.trigger.is_some();
             (4..7).contains(&plan.network.nodes.len())

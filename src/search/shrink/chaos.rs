@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use trialnet_model::record::Event;
 use trialnet_model::verdict::Report;
-use trialnet_model::{Ms, ScheduledFault, count};
+use trialnet_model::{Ms, ScheduledFault, StepId, count};
 use trialnet_report::layout::is_network_path;
 use trialnet_report::summary::format_leftovers;
 use trialnet_report::time::elapsed;
@@ -107,7 +107,7 @@ struct Search<'a> {
     ui: &'a Ui,
     trials: Trials,
     /// The time that injecting and verifying each fault took, by fault ID, in the last run that reproduced the failure.
-    verification_times: BTreeMap<String, Ms>,
+    verification_times: BTreeMap<StepId, Ms>,
     /// The time after which no run starts; `None` while the runs are not limited.
     deadline: Option<Instant>,
 }

@@ -205,7 +205,7 @@ fn groups_of_nodes<R: Reducer>(reducer: &R, case: &R::Case) -> Vec<String> {
         .nodes
         .into_iter()
         .filter(|node| !node.is_started_by_fault());
-    nodes.map(|node| node.group).collect()
+    nodes.map(|node| node.group.into()).collect()
 }
 
 /// Returns the fault with half its duration; `None` if it cannot be shortened.

@@ -39,7 +39,7 @@ async fn run_with_defects(plan: Plan, defects: &[(From, &[usize], NodeDefect)]) 
                 From::Audit => Record::Phase(Phase::Auditing),
             };
             for node in nodes.iter().filter(|_| *record == trigger) {
-                memory.add_defect(&format!("validator-{node}"), defect);
+                memory.add_defect(&format!("validator-{node}").into(), defect);
             }
         }
     });
@@ -55,13 +55,13 @@ fn load(checked: bool) -> (&'static str, Action) {
         checked,
         generation: None,
         service: None,
-        id: "l".to_owned(),
+        id: "l".into(),
         rate: 20.0,
         ramp: Vec::new(),
         duration: Some(Ms::secs(2)),
         size: 64,
         call: None,
-        nodes: (0..4).map(|index| format!("validator-{index}")).collect(),
+        nodes: (0..4).map(|index| format!("validator-{index}").into()).collect(),
     };
     ("l", Action::Load(load))
 }
@@ -210,13 +210,13 @@ async fn writes_that_cannot_be_followed_to_the_end_do_not_pass() {
 /// Returns the steps that commit one transaction.
 fn commit_tx() -> Vec<(&'static str, Action)> {
     let tx = Tx {
-        id: "t".to_owned(),
+        id: "t".into(),
         body: TxBody::Raw("a=1".to_owned()),
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         fails: None,
         from: None,
     };
-    let committed = expect(Condition::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(5)));
+    let committed = expect(Condition::Tx { of: "t".into() }, Window::Within(Ms::secs(5)));
     vec![("t", Action::Tx(tx)), ("", committed)]
 }
 

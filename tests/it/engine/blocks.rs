@@ -20,7 +20,8 @@ async fn run_rejecting(rejecting: usize, action: Action) -> EndedRun {
                 ..
             })
         ) {
-            (0..rejecting).for_each(|index| memory.add_defect(&format!("validator-{index}"), NodeDefect::RejectsTxs));
+            (0..rejecting)
+                .for_each(|index| memory.add_defect(&format!("validator-{index}").into(), NodeDefect::RejectsTxs));
         }
     })
     .await

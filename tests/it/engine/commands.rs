@@ -9,7 +9,7 @@ pub(super) fn command(text: &str, window: Window) -> Action {
         command: CommandLine::Text(text.to_owned()),
         env: BTreeMap::new(),
         place: Place::Host { directory: ".".into() },
-        rpc_node: "validator-1".to_owned(),
+        rpc_node: "validator-1".into(),
         changes_data: false,
         operation: None,
         optional: false,

@@ -63,9 +63,11 @@ async fn a_session_judges_its_steps_and_outlasts_the_run_timeout() {
         let of = || "split".to_owned();
         for action in [
             two_against_two("split"),
-            expect(Condition::Halt { of: of() }, Window::For(Ms::secs(35))),
-            Action::Heal { faults: vec![of()] },
-            expect(Condition::Recovery { of: of() }, Window::Within(Ms::secs(10))),
+            expect(Condition::Halt { of: of().into() }, Window::For(Ms::secs(35))),
+            Action::Heal {
+                faults: vec![of().into()],
+            },
+            expect(Condition::Recovery { of: of().into() }, Window::Within(Ms::secs(10))),
         ] {
             assert_eq!(send(control, action).await, StepEnd::Ok);
         }
@@ -145,11 +147,11 @@ async fn a_step_that_still_runs_is_awaited_by_finish_and_cannot_pass_after_an_in
 #[tokio::test(start_paused = true)]
 async fn the_end_of_a_run_ends_its_background_loads_and_blames_the_chain_for_no_other_step() {
     let load = Action::Load(Load {
-        id: "l".to_owned(),
+        id: "l".into(),
         rate: 10.0,
         ramp: Vec::new(),
         duration: Some(Ms::secs(3600)),
-        nodes: vec!["validator-0".to_owned()],
+        nodes: vec!["validator-0".into()],
         ..Load::for_blocks()
     });
     for (action, verdict) in [
@@ -194,7 +196,7 @@ async fn a_failed_invariant_holds_the_network_with_its_faults() {
             ),
         )
         .await;
-        memory.die("validator-2", 3);
+        memory.die(&"validator-2".into(), 3);
         sleep(Duration::from_secs(100)).await;
         let network = control.inspector().unwrap();
         assert_eq!(network.faults().len(), 1);
@@ -226,9 +228,9 @@ async fn neither_a_pass_nor_a_session_that_never_became_ready_is_held() {
         .await
         .assert_verdict(Verdict::Passed);
     let ended = run_with_client(plan(Vec::new()), session(), async |_, memory| {
-        memory.add_defect("validator-1", NodeDefect::Late(90));
+        memory.add_defect(&"validator-1".into(), NodeDefect::Late(90));
         sleep(Duration::from_millis(2500)).await;
-        memory.die("validator-2", 3);
+        memory.die(&"validator-2".into(), 3);
     })
     .await;
     ended.assert_verdict(Verdict::LivenessFailed);
@@ -236,8 +238,8 @@ async fn neither_a_pass_nor_a_session_that_never_became_ready_is_held() {
 
 #[tokio::test(start_paused = true)]
 async fn a_manual_heal_makes_a_halt_expectation_inconclusive() {
-    let halt = Condition::Halt { of: "split".to_owned() };
-    let recovery = Condition::Recovery { of: "split".to_owned() };
+    let halt = Condition::Halt { of: "split".into() };
+    let recovery = Condition::Recovery { of: "split".into() };
     let plan = plan(vec![
         ("", progress(2)),
         ("split", two_against_two("split")),
@@ -245,7 +247,7 @@ async fn a_manual_heal_makes_a_halt_expectation_inconclusive() {
         (
             "",
             Action::Heal {
-                faults: vec!["split".to_owned()],
+                faults: vec!["split".into()],
             },
         ),
         ("", expect(recovery, Window::Within(Ms::secs(10)))),

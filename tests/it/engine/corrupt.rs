@@ -6,8 +6,8 @@ use super::*;
 
 fn corruption_plan(file: &str, rest: Vec<(&'static str, Action)>) -> Plan {
     let corrupt = Action::CorruptFiles(Corrupt {
-        id: "rot".to_owned(),
-        nodes: vec!["validator-1".to_owned()],
+        id: "rot".into(),
+        nodes: vec!["validator-1".into()],
         file: file.to_owned(),
         bytes: 4,
     });
@@ -19,12 +19,15 @@ fn corruption_plan(file: &str, rest: Vec<(&'static str, Action)>) -> Plan {
 
 fn heal_and_recover() -> Vec<(&'static str, Action)> {
     let heal = Action::Heal {
-        faults: vec!["down".to_owned()],
+        faults: vec!["down".into()],
     };
     let of = "down".to_owned();
     vec![
         ("", heal),
-        ("", expect(Condition::Recovery { of }, Window::Within(Ms::secs(10)))),
+        (
+            "",
+            expect(Condition::Recovery { of: of.into() }, Window::Within(Ms::secs(10))),
+        ),
     ]
 }
 

@@ -22,7 +22,7 @@ fn stalls() -> Action {
 
 fn on(nodes: &[&str], mut action: Action) -> Action {
     if let Action::Expect(expect) = &mut action {
-        expect.nodes = Some(nodes.iter().map(|&node| node.to_owned()).collect());
+        expect.nodes = Some(nodes.iter().map(|&node| node.into()).collect());
     }
     action
 }
@@ -33,12 +33,12 @@ fn kill(nodes: &[&str]) -> Action {
 
 fn heal(id: &str) -> Action {
     Action::Heal {
-        faults: vec![id.to_owned()],
+        faults: vec![id.into()],
     }
 }
 
 fn recovery(of: &str) -> Action {
-    expect(Condition::Recovery { of: of.to_owned() }, Window::Within(Ms::secs(5)))
+    expect(Condition::Recovery { of: of.into() }, Window::Within(Ms::secs(5)))
 }
 
 /// Runs the plan, and applies `change` to the chain when the network is ready.
@@ -142,14 +142,20 @@ async fn blocks_must_continue_without_a_quorum() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_stops_following_is_named() {
     let plan = gasper(vec![("", Action::Wait(Ms::secs(4)))]);
-    let ended = run_changed(plan, |memory| memory.add_defect("validator-1", NodeDefect::Stalls)).await;
+    let ended = run_changed(plan, |memory| {
+        memory.add_defect(&"validator-1".into(), NodeDefect::Stalls)
+    })
+    .await;
     assert_eq!(ended.codes()[0], ("liveness/lag", Some("validator-1")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_fork_among_the_last_blocks_is_found_while_settling() {
     let plan = gasper(vec![("", progress(10))]);
-    let ended = run_changed(plan, |memory| memory.add_defect("validator-1", NodeDefect::Hashes(10))).await;
+    let ended = run_changed(plan, |memory| {
+        memory.add_defect(&"validator-1".into(), NodeDefect::Hashes(10))
+    })
+    .await;
     ended.assert_verdict(Verdict::SafetyViolated);
     assert_eq!(ended.codes(), [("safety/fork", Some("validator-1"))]);
 }

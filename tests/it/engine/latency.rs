@@ -6,8 +6,8 @@ const NODES: [&str; 4] = ["validator-0", "validator-1", "validator-2", "validato
 
 /// Returns a fault that delays the links of the last validator.
 fn delay(id: &str, latency: u64) -> Fault {
-    let links = NODES[..3].iter().map(|&node| (node.to_owned(), NODES[3].to_owned()));
-    let targets = Targets::Nodes(NODES.map(str::to_owned).into());
+    let links = NODES[..3].iter().map(|&node| (node.into(), NODES[3].into()));
+    let targets = Targets::Nodes(NODES.map(NodeName::from).into());
     let disruption = sample::delay(links.collect(), Ms(latency), Ms(0));
     sample::fault(id, disruption, targets, FaultDuration::UntilHealed)
 }
@@ -20,7 +20,7 @@ fn plan_with_latency(steps: Vec<(&str, Action)>) -> Plan {
 
 fn heal(id: &str) -> Action {
     Action::Heal {
-        faults: vec![id.to_owned()],
+        faults: vec![id.into()],
     }
 }
 
@@ -104,7 +104,7 @@ async fn the_latency_hides_no_failed_injection_or_revert_of_a_shorter_delay() {
 
 #[tokio::test(start_paused = true)]
 async fn a_cut_is_verified_on_and_beside_slow_links() {
-    let cut = sample::partition(vec![vec![NODES[0].to_owned()], vec![NODES[3].to_owned()]]);
+    let cut = sample::partition(vec![vec![NODES[0].into()], vec![NODES[3].into()]]);
     let cut = fault("cut", cut, &[NODES[0], NODES[3]], FaultDuration::UntilHealed);
     let mut plan = plan(vec![("cut", cut)]);
     plan.network.latency = Some(delay(Network::LATENCY_ID, 200));

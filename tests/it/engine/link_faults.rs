@@ -6,22 +6,16 @@ use super::*;
 async fn an_even_partition_halts_the_chain_until_healed() {
     let steps = vec![
         ("split", two_against_two("split")),
-        (
-            "",
-            expect(Condition::Halt { of: "split".to_owned() }, Window::For(Ms(500))),
-        ),
+        ("", expect(Condition::Halt { of: "split".into() }, Window::For(Ms(500)))),
         (
             "",
             Action::Heal {
-                faults: vec!["split".to_owned()],
+                faults: vec!["split".into()],
             },
         ),
         (
             "",
-            expect(
-                Condition::Recovery { of: "split".to_owned() },
-                Window::Within(Ms::secs(10)),
-            ),
+            expect(Condition::Recovery { of: "split".into() }, Window::Within(Ms::secs(10))),
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
@@ -41,7 +35,7 @@ fn one_way(id: &str) -> Action {
 
 fn loss(id: &str, percent: f64) -> Action {
     let names = ["validator-0", "validator-1", "validator-2", "validator-3"];
-    let pair = |(a, b): (usize, usize)| (names[a].to_owned(), names[b].to_owned());
+    let pair = |(a, b): (usize, usize)| (names[a].into(), names[b].into());
     let links = [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)].map(pair).to_vec();
     fault(
         id,
@@ -54,7 +48,7 @@ fn loss(id: &str, percent: f64) -> Action {
 #[tokio::test(start_paused = true)]
 async fn packet_loss_and_one_way_partitions_combine() {
     let heal = |id: &str| Action::Heal {
-        faults: vec![id.to_owned()],
+        faults: vec![id.into()],
     };
     let steps = vec![
         ("rain", loss("rain", 30.0)),
@@ -62,18 +56,12 @@ async fn packet_loss_and_one_way_partitions_combine() {
         ("more", loss("more", 50.0)),
         ("", heal("rain")),
         ("deaf", one_way("deaf")),
-        (
-            "",
-            expect(Condition::Halt { of: "deaf".to_owned() }, Window::For(Ms(500))),
-        ),
+        ("", expect(Condition::Halt { of: "deaf".into() }, Window::For(Ms(500)))),
         ("", heal("deaf")),
         ("", heal("more")),
         (
             "",
-            expect(
-                Condition::Recovery { of: "deaf".to_owned() },
-                Window::Within(Ms::secs(10)),
-            ),
+            expect(Condition::Recovery { of: "deaf".into() }, Window::Within(Ms::secs(10))),
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
@@ -93,7 +81,7 @@ async fn packet_loss_and_one_way_partitions_combine() {
 #[tokio::test(start_paused = true)]
 async fn the_lowest_rate_limit_applies_per_link() {
     let heal = |id: &str| Action::Heal {
-        faults: vec![id.to_owned()],
+        faults: vec![id.into()],
     };
     let steps = vec![
         ("wide", bandwidth("wide", 10_000_000, &[(0, 1), (0, 2)])),
@@ -105,10 +93,7 @@ async fn the_lowest_rate_limit_applies_per_link() {
         ("", heal("wide")),
         (
             "",
-            expect(
-                Condition::Recovery { of: "wide".to_owned() },
-                Window::Within(Ms::secs(10)),
-            ),
+            expect(Condition::Recovery { of: "wide".into() }, Window::Within(Ms::secs(10))),
         ),
     ];
     let ended = run(plan(steps.clone()), Tamper::None).await;
@@ -136,7 +121,7 @@ async fn the_lowest_rate_limit_applies_per_link() {
 #[tokio::test(start_paused = true)]
 async fn a_delay_is_verified_on_the_links_that_a_one_way_partition_spares() {
     let nodes = ["validator-0", "validator-1", "validator-2"];
-    let links = [nodes[1], nodes[2]].map(|peer| (nodes[0].to_owned(), peer.to_owned()));
+    let links = [nodes[1], nodes[2]].map(|peer| (nodes[0].into(), peer.into()));
     let delay = sample::delay(links.into(), Ms(50), Ms(0));
     let steps = vec![
         ("deaf", one_way("deaf")),
@@ -150,23 +135,17 @@ async fn a_delay_is_verified_on_the_links_that_a_one_way_partition_spares() {
 #[tokio::test(start_paused = true)]
 async fn a_partition_heals_under_a_one_way_partition_of_the_same_links() {
     let heal = |id: &str| Action::Heal {
-        faults: vec![id.to_owned()],
+        faults: vec![id.into()],
     };
     let steps = vec![
         ("split", two_against_two("split")),
         ("deaf", one_way("deaf")),
         ("", heal("split")),
-        (
-            "",
-            expect(Condition::Halt { of: "deaf".to_owned() }, Window::For(Ms(500))),
-        ),
+        ("", expect(Condition::Halt { of: "deaf".into() }, Window::For(Ms(500)))),
         ("", heal("deaf")),
         (
             "",
-            expect(
-                Condition::Recovery { of: "deaf".to_owned() },
-                Window::Within(Ms::secs(10)),
-            ),
+            expect(Condition::Recovery { of: "deaf".into() }, Window::Within(Ms::secs(10))),
         ),
     ];
     let ended = run(plan(steps), Tamper::None).await;
@@ -192,7 +171,7 @@ async fn ineffective_packet_loss_is_an_infra_error() {
 /// Builds a delay across three regions: 20 ms between the first two and 60 ms to the third. Validators 0 and 1 are in
 /// the first region.
 fn regions(id: &str, duration: FaultDuration) -> Action {
-    let pair = |a: usize, b: usize| (format!("validator-{a}"), format!("validator-{b}"));
+    let pair = |a: usize, b: usize| (format!("validator-{a}").into(), format!("validator-{b}").into());
     let near = sample::delay(vec![pair(0, 2), pair(1, 2)], Ms(20), Ms(0));
     let far = sample::delay(vec![pair(0, 3), pair(1, 3), pair(2, 3)], Ms(60), Ms(0));
     let all = ["validator-0", "validator-1", "validator-2", "validator-3"];
@@ -211,7 +190,7 @@ async fn regional_latency_is_applied_per_pair_and_reverted() {
         (
             "",
             Action::Heal {
-                faults: vec!["world".to_owned()],
+                faults: vec!["world".into()],
             },
         ),
         ("", progress(2)),

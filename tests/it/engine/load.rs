@@ -6,12 +6,12 @@ use super::*;
 
 /// Returns 400 transactions per second on four nodes for nine seconds.
 fn load() -> Action {
-    let nodes = (0..4).map(|index| format!("validator-{index}")).collect();
+    let nodes = (0..4).map(|index| format!("validator-{index}").into()).collect();
     Action::Load(Load {
         checked: false,
         generation: None,
         service: None,
-        id: "l".to_owned(),
+        id: "l".into(),
         rate: 400.0,
         ramp: Vec::new(),
         duration: Some(Ms::secs(9)),
@@ -22,13 +22,7 @@ fn load() -> Action {
 }
 
 fn measure(goal: LoadGoal, time: Ms) -> Action {
-    expect(
-        Condition::Load {
-            of: "l".to_owned(),
-            goal,
-        },
-        Window::For(time),
-    )
+    expect(Condition::Load { of: "l".into(), goal }, Window::For(time))
 }
 
 /// Injects a fault for four seconds after two seconds of load, and checks `goal` for `seconds` from then on.
@@ -109,7 +103,7 @@ async fn transactions_that_are_stuck_on_one_node_fail_a_latency_bound() {
     run(plan.clone(), Tamper::None).await.assert_verdict(Verdict::Passed);
     let ended = run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(timed) if timed.record == Record::Ready) {
-            memory.add_defect("validator-3", NodeDefect::WithholdsTxs);
+            memory.add_defect(&"validator-3".into(), NodeDefect::WithholdsTxs);
         }
     });
     assert_eq!(ended.await.codes(), [("expect/latency", None)]);

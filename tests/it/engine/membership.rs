@@ -10,13 +10,13 @@ use super::*;
 /// Returns a plan that requests a new voting power for `validator-3`.
 fn plan_power_change(power: u64, within: Ms) -> Plan {
     let membership = Membership {
-        id: "swap".to_owned(),
+        id: "swap".into(),
         by: ChangeMethod::Request,
         changes: vec![PowerChange {
-            validator: "validator-3".to_owned(),
+            validator: "validator-3".into(),
             power,
         }],
-        through: vec!["validator-0".to_owned()],
+        through: vec!["validator-0".into()],
         within,
     };
     plan(vec![("swap", Action::Membership(membership))])
@@ -47,7 +47,7 @@ async fn run_defined_change(with_keys: bool) -> EndedRun {
     });
     let nodes = plan.network.nodes.iter().filter(|_| with_keys);
     let keys: Vec<_> = nodes
-        .map(|node| (node.name.clone(), node.name.to_uppercase()))
+        .map(|node| (node.name.to_string(), node.name.to_uppercase()))
         .collect();
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(first) if matches!(first.record, Record::Begin { .. })) {
@@ -97,7 +97,7 @@ async fn run_with_defect(action: Action, defect: NodeDefect) -> EndedRun {
     plan.invariants.continue_on_failure = matches!(defect, NodeDefect::SyncsUntil(_));
     run_with(plan, Tamper::None, |memory, _, event| {
         if matches!(event, Event::Record(timed) if matches!(timed.record, Record::Phase(Phase::Running))) {
-            memory.add_defect("validator-0", defect);
+            memory.add_defect(&"validator-0".into(), defect);
         }
     })
     .await
@@ -105,9 +105,9 @@ async fn run_with_defect(action: Action, defect: NodeDefect) -> EndedRun {
 
 fn send(body: TxBody) -> Action {
     Action::Tx(Tx {
-        id: "sent".to_owned(),
+        id: "sent".into(),
         body,
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         fails: None,
         from: None,
     })
@@ -149,7 +149,7 @@ async fn a_submission_without_a_response_blames_the_node_unless_the_connection_f
 #[tokio::test(start_paused = true)]
 async fn a_change_is_judged_only_after_its_node_has_caught_up() {
     let removal = TxBody::Power {
-        validator: "validator-3".to_owned(),
+        validator: "validator-3".into(),
         power: 0,
     };
     // Height 40 follows 2 s after the start, and the steps begin within the first 200 ms.

@@ -89,7 +89,7 @@ async fn networks_become_ready_together_and_run_their_steps_in_one_order() {
     let plan = plan_networks(&[(0, progress(20)), (1, progress(20)), (0, progress(20))]);
     let first = std::sync::Once::new();
     let (report, runs) = run_both(&plan, |_, memories, _, _| {
-        first.call_once(|| memories[1].add_defect("validator-1", NodeDefect::Late(60)));
+        first.call_once(|| memories[1].add_defect(&"validator-1".into(), NodeDefect::Late(60)));
     })
     .await;
     assert_eq!(report.verdict, Verdict::Passed);

@@ -48,7 +48,7 @@ impl ObserverBackend {
         let (pod, _) = known.get_or_insert_with(|| {
             let settings: Settings = serde_json::from_value(observer.settings.clone()).unwrap();
             let ops = self.memory.ops();
-            let target = |(node, port): &(String, String)| Target {
+            let target = |(node, port): &(NodeName, String)| Target {
                 node: node.clone(),
                 endpoint: ops.nodes.endpoint(node, port).unwrap(),
                 client: settings.client.clone().into_factory(|_, _| None).unwrap(),
@@ -219,8 +219,8 @@ async fn a_stall_during_a_connection_outage_is_detected() {
         let cut: Vec<LinkShape> = pairs
             .map(|(from, to)| LinkShape {
                 link: LinkId {
-                    from: name(from),
-                    to: name(to),
+                    from: name(from).into(),
+                    to: name(to).into(),
                     port: "p2p".to_owned(),
                 },
                 cut: true,

@@ -23,7 +23,7 @@ fn delete(node: &str) -> Action {
 }
 
 /// Returns the targets and the detail of each `Dropped` record of a fault.
-fn dropped(ended: &EndedRun, fault: &str) -> Vec<(Vec<String>, String)> {
+fn dropped(ended: &EndedRun, fault: &str) -> Vec<(Vec<NodeName>, String)> {
     let dropped = |stamped: &TimedRecord| match &stamped.record {
         Record::Fault {
             id,
@@ -55,7 +55,7 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
             (
                 "",
                 Action::Heal {
-                    faults: vec!["gone".to_owned()],
+                    faults: vec!["gone".into()],
                 },
             ),
             ("", rest),
@@ -80,7 +80,7 @@ async fn isolation_ends_with_the_pod_only_if_set_to_drop() {
                 at_most: None,
             },
         ),
-        nodes: Some(vec!["validator-1".to_owned()]),
+        nodes: Some(vec!["validator-1".into()]),
         window: Window::Within(Ms::secs(10)),
         any_node: false,
     });
@@ -105,13 +105,13 @@ async fn a_dropped_pause_is_not_probed_after_the_container_restarts() {
             (
                 "",
                 Action::Heal {
-                    faults: vec!["dead".to_owned()],
+                    faults: vec!["dead".into()],
                 },
             ),
             (
                 "",
                 Action::Heal {
-                    faults: vec!["frozen".to_owned()],
+                    faults: vec!["frozen".into()],
                 },
             ),
             ("", progress(2)),
@@ -142,14 +142,14 @@ async fn a_dropped_fault_stays_active_on_its_other_targets() {
         (
             "",
             Action::Heal {
-                faults: vec!["gone".to_owned()],
+                faults: vec!["gone".into()],
             },
         ),
         ("", progress(2)),
         (
             "",
             Action::Heal {
-                faults: vec!["busy".to_owned()],
+                faults: vec!["busy".into()],
             },
         ),
         ("", recovery("busy")),

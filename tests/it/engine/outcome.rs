@@ -9,13 +9,13 @@ async fn run_known_failure(defect: Option<NodeDefect>) -> EndedRun {
         checked: true,
         generation: None,
         service: None,
-        id: "l".to_owned(),
+        id: "l".into(),
         rate: 20.0,
         ramp: Vec::new(),
         duration: Some(Ms::secs(2)),
         size: 64,
         call: None,
-        nodes: vec!["validator-0".to_owned()],
+        nodes: vec!["validator-0".into()],
     };
     let pause = fault("p", sample::PAUSE, &["validator-3"], FaultDuration::UntilHealed);
     let too_fast = expect(Condition::Progress { blocks: 1000 }, Window::Within(Ms::secs(1)));
@@ -32,7 +32,7 @@ async fn run_known_failure(defect: Option<NodeDefect>) -> EndedRun {
             && *record == Record::Phase(Phase::Starting)
             && let Some(defect) = defect
         {
-            memory.add_defect("validator-2", defect);
+            memory.add_defect(&"validator-2".into(), defect);
         }
     });
     Box::pin(run).await

@@ -74,7 +74,7 @@ async fn a_command_to_misbehave_is_retried_while_its_port_forward_opens() {
 #[tokio::test(start_paused = true)]
 async fn healing_a_pod_deletion_waits_for_the_replacement() {
     let heal = Action::Heal {
-        faults: vec!["victim".to_owned()],
+        faults: vec!["victim".into()],
     };
     let steps = vec![
         (
@@ -125,7 +125,7 @@ async fn a_pod_that_is_not_replaced_is_an_infra_error_even_if_an_expectation_tim
     );
     let progress_of_victim = Action::Expect(Expect {
         condition: Condition::Progress { blocks: 2 },
-        nodes: Some(vec!["validator-1".to_owned()]),
+        nodes: Some(vec!["validator-1".into()]),
         window: Window::Within(Ms::secs(5)),
         any_node: false,
     });
@@ -155,7 +155,7 @@ async fn an_ineffective_pod_kill_is_an_infra_error() {
 #[tokio::test(start_paused = true)]
 async fn eviction_refusal_must_match_the_expectation() {
     let evict = || {
-        let nodes = vec!["validator-1".to_owned()];
+        let nodes = vec!["validator-1".into()];
         vec![("", Action::Evict { nodes, drain: false }), ("", progress(2))]
     };
     let ended = run(kubernetes_plan(evict()), Tamper::RefuseEvictions).await;
@@ -180,7 +180,7 @@ async fn eviction_refusal_must_match_the_expectation() {
 #[tokio::test(start_paused = true)]
 async fn a_cluster_node_is_drained_and_uncordoned() {
     let heal = || Action::Heal {
-        faults: vec!["away".to_owned()],
+        faults: vec!["away".into()],
     };
     let drain = |duration| fault("away", sample::DRAIN, &["validator-1"], duration);
     let healed = vec![
@@ -217,7 +217,7 @@ async fn an_ineffective_or_refused_drain_is_an_infra_error() {
 async fn cordoning_a_cluster_node_leaves_its_pod_running() {
     let steps = || {
         let closed = fault("closed", sample::CORDON, &["validator-1"], FaultDuration::UntilHealed);
-        let faults = vec!["closed".to_owned()];
+        let faults = vec!["closed".into()];
         vec![("closed", closed), ("", progress(2)), ("", Action::Heal { faults })]
     };
     let ended = run(kubernetes_plan(steps()), Tamper::None).await;
@@ -248,7 +248,7 @@ async fn a_cluster_node_fails_and_recovers() {
 #[tokio::test(start_paused = true)]
 async fn drain_refusal_must_match_the_expectation() {
     let steps = || {
-        let nodes = vec!["validator-1".to_owned()];
+        let nodes = vec!["validator-1".into()];
         vec![("", Action::Evict { nodes, drain: true }), ("", progress(2))]
     };
     run(kubernetes_plan(steps()), Tamper::RefuseEvictions)

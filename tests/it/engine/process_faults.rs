@@ -13,9 +13,7 @@ async fn a_timed_kill_passes_through_all_states_and_is_reverted() {
         (
             "",
             expect(
-                Condition::Recovery {
-                    of: "victim".to_owned(),
-                },
+                Condition::Recovery { of: "victim".into() },
                 Window::Within(Ms::secs(10)),
             ),
         ),
@@ -38,9 +36,7 @@ async fn a_node_start_is_recorded_before_the_verified_revert() {
         (
             "",
             expect(
-                Condition::Recovery {
-                    of: "victim".to_owned(),
-                },
+                Condition::Recovery { of: "victim".into() },
                 Window::Within(Ms::secs(10)),
             ),
         ),
@@ -94,22 +90,20 @@ async fn overlapping_faults_on_a_node_keep_it_down_until_the_last_ends() {
         (
             "",
             Action::Heal {
-                faults: vec!["first".to_owned()],
+                faults: vec!["first".into()],
             },
         ),
         ("", progress(2)),
         (
             "",
             Action::Heal {
-                faults: vec!["second".to_owned()],
+                faults: vec!["second".into()],
             },
         ),
         (
             "",
             expect(
-                Condition::Recovery {
-                    of: "second".to_owned(),
-                },
+                Condition::Recovery { of: "second".into() },
                 Window::Within(Ms::secs(10)),
             ),
         ),
@@ -134,15 +128,13 @@ async fn a_start_step_reverts_a_kill() {
         (
             "",
             Action::Start {
-                nodes: vec!["validator-1".to_owned()],
+                nodes: vec!["validator-1".into()],
             },
         ),
         (
             "",
             expect(
-                Condition::Recovery {
-                    of: "victim".to_owned(),
-                },
+                Condition::Recovery { of: "victim".into() },
                 Window::Within(Ms::secs(10)),
             ),
         ),
@@ -209,7 +201,7 @@ async fn a_failed_kill_revert_is_an_infra_error() {
         (
             "",
             Action::Heal {
-                faults: vec!["victim".to_owned()],
+                faults: vec!["victim".into()],
             },
         ),
     ];
@@ -236,7 +228,7 @@ async fn a_node_that_crashes_on_restart_is_a_liveness_failure() {
                 ..
             })
         ) {
-            let version = memory.version("validator-1").unwrap();
+            let version = memory.version(&"validator-1".into()).unwrap();
             memory.add_flaw(Some("validator-1"), &version, Flaw::Dies);
         }
     })
@@ -249,8 +241,8 @@ async fn a_node_that_crashes_on_restart_is_a_liveness_failure() {
 #[tokio::test(start_paused = true)]
 async fn a_paused_node_does_not_delay_the_commits_of_the_others() {
     let tx = Tx {
-        id: "tx".to_owned(),
-        node: "validator-0".to_owned(),
+        id: "tx".into(),
+        node: "validator-0".into(),
         body: TxBody::Raw("key=1".to_owned()),
         fails: None,
         from: None,
@@ -261,7 +253,7 @@ async fn a_paused_node_does_not_delay_the_commits_of_the_others() {
         &["validator-3"],
         FaultDuration::For(Ms::secs(2)),
     );
-    let committed = expect(Condition::Tx { of: "tx".to_owned() }, Window::Within(Ms::secs(10)));
+    let committed = expect(Condition::Tx { of: "tx".into() }, Window::Within(Ms::secs(10)));
     let steps = vec![("pause", pause), ("tx", Action::Tx(tx)), ("", committed)];
     run(plan(steps), Tamper::None).await.assert_verdict(Verdict::Passed);
 }

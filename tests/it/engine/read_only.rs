@@ -8,7 +8,7 @@ fn read_only(duration: FaultDuration) -> Action {
 
 fn heal() -> Action {
     Action::Heal {
-        faults: vec!["locked".to_owned()],
+        faults: vec!["locked".into()],
     }
 }
 

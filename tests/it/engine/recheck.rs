@@ -11,12 +11,12 @@ fn isolate(id: &str, node: &str, duration: FaultDuration) -> Action {
 
 fn heal(id: &str) -> Action {
     Action::Heal {
-        faults: vec![id.to_owned()],
+        faults: vec![id.into()],
     }
 }
 
 fn halt(of: &str) -> Action {
-    expect(Condition::Halt { of: of.to_owned() }, Window::For(Ms(2000)))
+    expect(Condition::Halt { of: of.into() }, Window::For(Ms(2000)))
 }
 
 /// Runs a plan and calls `then` whenever a fault is verified, bypassing the fault controller.
@@ -63,7 +63,12 @@ async fn a_timed_fault_that_loses_its_effect_is_detected() {
         let ended = run_then(plan(steps), |memory| {
             let ops = memory.ops();
             if restarted {
-                tokio::spawn(async move { ops.nodes.control("validator-1", ProcessOp::Start).await.unwrap() });
+                tokio::spawn(async move {
+                    ops.nodes
+                        .control(&"validator-1".into(), ProcessOp::Start)
+                        .await
+                        .unwrap()
+                });
             }
         })
         .await;
@@ -100,11 +105,7 @@ async fn a_fault_without_a_duration_is_probed_periodically() {
 #[tokio::test(start_paused = true)]
 async fn a_fault_exceeding_its_scope_is_reported_with_node_and_height() {
     let slow = |latency| {
-        let kind = sample::delay(
-            vec![("validator-0".to_owned(), "validator-1".to_owned())],
-            Ms(latency),
-            Ms(0),
-        );
+        let kind = sample::delay(vec![("validator-0".into(), "validator-1".into())], Ms(latency), Ms(0));
         fault("f", kind, &["validator-0", "validator-1"], FaultDuration::UntilHealed)
     };
     let cut = || isolate("f", "validator-3", FaultDuration::UntilHealed);

@@ -16,7 +16,7 @@ fn repeated(duration: FaultDuration, after: &[u64], rest: Vec<(&'static str, Act
         step: 0,
         after: Ms(*after),
         fault: Fault {
-            id: format!("crash.{}", index + 2),
+            id: format!("crash.{}", index + 2).into(),
             ..again.clone()
         },
     };
@@ -26,7 +26,7 @@ fn repeated(duration: FaultDuration, after: &[u64], rest: Vec<(&'static str, Act
 
 fn recovery() -> Action {
     let of = "crash".to_owned();
-    expect(Condition::Recovery { of }, Window::Within(Ms::secs(10)))
+    expect(Condition::Recovery { of: of.into() }, Window::Within(Ms::secs(10)))
 }
 
 /// Returns the time at which a fault reached a state.
@@ -70,7 +70,7 @@ async fn repeats_run_even_if_no_step_waits_for_them() {
 #[tokio::test(start_paused = true)]
 async fn a_heal_ends_the_series() {
     let heal = Action::Heal {
-        faults: vec!["crash".to_owned()],
+        faults: vec!["crash".into()],
     };
     // The heal comes during the second occurrence, which would otherwise outlast the run timeout.
     let wait = Action::Wait(Ms(2_500));

@@ -149,7 +149,7 @@ async fn misbehavior_that_expires_during_a_pause_is_cleared_on_resume() {
 async fn a_delay_without_a_minimum_gets_the_revert_timeout_of_delays() {
     let nodes = ["validator-0", "validator-3"];
     // The round trip is longer than a probe of an open link waits.
-    let delay = sample::delay(vec![nodes.map(str::to_owned).into()], Ms(600), Ms(600));
+    let delay = sample::delay(vec![nodes.map(NodeName::from).into()], Ms(600), Ms(600));
     let slow = fault("slow", delay, &nodes, FaultDuration::UntilHealed);
     let ended = run(plan(vec![("slow", slow)]), Tamper::ClearLinksLate(Ms::secs(7))).await;
     assert_eq!(ended.states("slow"), FULL_LIFECYCLE);
@@ -162,10 +162,10 @@ fn isolation_during_delay_plan(latency: Ms) -> Plan {
     let nodes = ["validator-0", "validator-1", "validator-2", "validator-3"];
     let links = nodes[..3]
         .iter()
-        .map(|&peer| [peer, nodes[3]].map(str::to_owned).into());
+        .map(|&peer| [peer, nodes[3]].map(NodeName::from).into());
     let delay = sample::delay(links.collect(), latency, Ms(0));
     let heal = Action::Heal {
-        faults: vec!["cut".to_owned()],
+        faults: vec!["cut".into()],
     };
     plan(vec![
         ("slow", fault("slow", delay, &nodes, FaultDuration::UntilHealed)),
@@ -222,7 +222,7 @@ async fn a_link_that_another_fault_cuts_during_a_revert_probe_is_not_a_failed_re
     // The revert probe takes about 10 ms on the simulated backend.
     for wait in (995..=1015).step_by(5) {
         let ends = ["validator-3", "validator-0"];
-        let limit = sample::bandwidth(vec![(ends[0].to_owned(), ends[1].to_owned())], 250_000);
+        let limit = sample::bandwidth(vec![(ends[0].into(), ends[1].into())], 250_000);
         let cut = fault("cut", sample::ISOLATE, &["validator-0"], FaultDuration::UntilHealed);
         let steps = vec![
             ("slow", fault("slow", limit, &ends, FaultDuration::For(Ms::secs(1)))),

@@ -24,7 +24,7 @@ async fn run_routed(plan: Plan, pairs: &[(usize, usize)], route: Route) -> Ended
 
 #[tokio::test(start_paused = true)]
 async fn a_bypassed_fault_is_never_verified() {
-    let links = || vec![("validator-1".to_owned(), "validator-3".to_owned())];
+    let links = || vec![("validator-1".into(), "validator-3".into())];
     let delay = sample::delay(links(), Ms(50), Ms(0));
     let bandwidth = sample::bandwidth(links(), 1_000_000);
     for kind in [sample::ISOLATE, delay, bandwidth] {

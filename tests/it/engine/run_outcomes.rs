@@ -14,7 +14,7 @@ async fn an_unexpected_node_exit_is_detected() {
             })
         );
         if step && !died.swap(true, std::sync::atomic::Ordering::SeqCst) {
-            memory.die("validator-3", 7);
+            memory.die(&"validator-3".into(), 7);
         }
     })
     .await;
@@ -43,7 +43,7 @@ async fn a_node_exit_during_startup_fails_the_run_immediately() {
             })
         );
         if responded && !died.swap(true, std::sync::atomic::Ordering::SeqCst) {
-            memory.die("validator-3", 7);
+            memory.die(&"validator-3".into(), 7);
         }
     })
     .await;
@@ -151,13 +151,13 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
             checked: false,
             generation: None,
             service: None,
-            id: "load".to_owned(),
+            id: "load".into(),
             rate: 50.0,
             ramp: Vec::new(),
             duration: Some(Ms(300)),
             size: 16,
             call: None,
-            nodes: vec![to.to_owned()],
+            nodes: vec![to.into()],
         });
         let kill = fault("victim", sample::KILL, &["validator-1"], FaultDuration::UntilHealed);
         vec![("victim", kill), ("load", load), ("", progress(1))]
@@ -180,7 +180,7 @@ async fn a_fully_rejected_load_skips_later_steps_unless_continue_is_set() {
 
     // A background load fails the run at its `join` step.
     let join = Action::Join {
-        id: "load".to_owned(),
+        id: "load".into(),
         within: Ms::secs(5),
     };
     let mut steps = steps("validator-1");

@@ -7,7 +7,7 @@ use super::*;
 
 fn with_service(start: ServiceStart, steps: Vec<(&str, Action)>) -> Plan {
     let mut service = Service {
-        name: "indexer".to_owned(),
+        name: "indexer".into(),
         start,
         ..Service::default()
     };
@@ -27,7 +27,7 @@ async fn a_service_starts_at_its_time() {
         (ServiceStart::Auto, Phase::Starting),
         (ServiceStart::Manual, Phase::Running),
     ] {
-        let nodes = vec!["indexer".to_owned()];
+        let nodes = vec!["indexer".into()];
         let mut steps = vec![("", progress(2))];
         steps.extend((start == ServiceStart::Manual).then_some(("", Action::Start { nodes })));
         let ended = run(with_service(start, steps), Tamper::None).await;
@@ -44,7 +44,7 @@ async fn a_fault_on_a_service_is_verified_and_reverted() {
     for kind in [sample::KILL, sample::PAUSE] {
         let outage = fault("outage", kind, &["indexer"], FaultDuration::For(Ms(500)));
         let of = "outage".to_owned();
-        let recovery = expect(Condition::Recovery { of }, Window::Within(Ms::secs(5)));
+        let recovery = expect(Condition::Recovery { of: of.into() }, Window::Within(Ms::secs(5)));
         let steps = vec![("outage", outage), ("", recovery)];
         let ended = run(with_service(ServiceStart::Auto, steps), Tamper::None).await;
         ended.assert_verdict(Verdict::Passed);

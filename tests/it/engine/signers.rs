@@ -19,7 +19,7 @@ async fn run_signed(plan: Plan, defects: &[NodeDefect]) -> EndedRun {
         first.call_once(|| {
             memory.set_keys(keys.clone());
             for defect in defects {
-                memory.add_defect("validator-0", *defect);
+                memory.add_defect(&"validator-0".into(), *defect);
             }
         });
     })

@@ -15,7 +15,7 @@ fn stress(id: &str, cpu: u32, memory: u64, targets: &[&str]) -> Action {
 
 fn heal(id: &str) -> Action {
     Action::Heal {
-        faults: vec![id.to_owned()],
+        faults: vec![id.into()],
     }
 }
 
@@ -29,10 +29,7 @@ async fn stressors_combine_and_are_reverted_independently() {
         ("", heal("full")),
         (
             "",
-            expect(
-                Condition::Recovery { of: "full".to_owned() },
-                Window::Within(Ms::secs(10)),
-            ),
+            expect(Condition::Recovery { of: "full".into() }, Window::Within(Ms::secs(10))),
         ),
     ];
     let left = Mutex::new(Vec::new());
@@ -48,7 +45,7 @@ async fn stressors_combine_and_are_reverted_independently() {
                 let observed = ops
                     .stressors()
                     .unwrap()
-                    .probe_stress("validator-0", fault)
+                    .probe_stress(&"validator-0".into(), &fault.into())
                     .now_or_never()
                     .unwrap();
                 observed.unwrap()[0].observed.is_some()
@@ -62,7 +59,7 @@ async fn stressors_combine_and_are_reverted_independently() {
         assert_eq!(ended.states(id), FULL_LIFECYCLE, "{id}");
     }
     let left = left.into_inner().unwrap();
-    let (busy, full) = ("busy".to_owned(), "full".to_owned());
+    let (busy, full) = (StepId::from("busy"), StepId::from("full"));
     assert_eq!(left, [(busy, false, true), (full, false, false)]);
     let details = ended.verified_details();
     assert_eq!(details[0], "2 threads used 2.0 CPUs in node of validator-0");
@@ -123,7 +120,7 @@ async fn a_stressor_that_exits_early_is_an_infra_error() {
             let ops = memory.ops();
             ops.stressors()
                 .unwrap()
-                .set_stressors("validator-0", &none)
+                .set_stressors(&"validator-0".into(), &none)
                 .now_or_never()
                 .unwrap()
                 .unwrap();
@@ -151,10 +148,7 @@ async fn a_node_that_exits_on_a_full_volume_restarts_on_revert() {
         };
         fault("full", sample::disk_fill(fill), nodes, FaultDuration::UntilHealed)
     };
-    let recovery = expect(
-        Condition::Recovery { of: "full".to_owned() },
-        Window::Within(Ms::secs(10)),
-    );
+    let recovery = expect(Condition::Recovery { of: "full".into() }, Window::Within(Ms::secs(10)));
     let steps = vec![
         ("full", full(&["validator-0"])),
         ("", progress(3)),
@@ -177,7 +171,7 @@ async fn a_node_that_exits_on_a_full_volume_restarts_on_revert() {
     let gone: BTreeSet<_> = ended.records.iter().filter_map(exited).collect();
     assert_eq!(
         gone,
-        BTreeSet::from(["validator-0".to_owned()]),
+        BTreeSet::from(["validator-0".into()]),
         "the exit was not requested"
     );
 }

@@ -96,7 +96,7 @@ async fn run_toy(killed: &[&str], expected: Action) -> EndedRun {
         (
             "",
             Action::Heal {
-                faults: vec!["k".to_owned()],
+                faults: vec!["k".into()],
             },
         ),
     ]);
@@ -123,13 +123,13 @@ async fn load_is_sent_through_the_chain_and_must_be_committed() {
         checked: false,
         generation: None,
         service: None,
-        id: "load".to_owned(),
+        id: "load".into(),
         rate: 10.0,
         ramp: Vec::new(),
         duration: Some(Ms(1000)),
         size: 16,
         call: None,
-        nodes: vec!["validator-0".to_owned()],
+        nodes: vec!["validator-0".into()],
     });
     let ended = run_toy(&["validator-1"], load).await;
     assert_eq!(ended.codes(), [("expect/load", None)]);

@@ -14,7 +14,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         sample::fault(
             &id,
             sample::UPGRADE,
-            Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}")).collect()),
+            Targets::Nodes(nodes.iter().map(|node| format!("validator-{node}").into()).collect()),
             FaultDuration::Immediate,
         )
     };
@@ -23,7 +23,7 @@ fn upgrade(batches: &[&[usize]], on_failure: OnFailure) -> Action {
         rollback: fault(format!("roll.back.{}", at + 1), nodes),
     };
     Action::Upgrade(Upgrade {
-        id: "roll".to_owned(),
+        id: "roll".into(),
         to: NEW.to_owned(),
         settings: trialnet_model::plan::upgrade::Settings::default(),
         undoes: None,
@@ -88,8 +88,8 @@ async fn a_rolling_upgrade_replaces_one_batch_at_a_time() {
     let expected: Vec<_> = all.iter().map(|node| (node.as_str(), NEW, false, true)).collect();
     assert_eq!(version_changes(&ended), expected);
     for node in &all {
-        assert_eq!(ended.memory.version(node).as_deref(), Some(NEW));
-        assert_eq!(report.versions[node], NEW);
+        assert_eq!(ended.memory.version(&node.as_str().into()).as_deref(), Some(NEW));
+        assert_eq!(report.versions[node.as_str()], NEW);
     }
     // Each batch starts after the previous one has passed its gate.
     let nodes = &report.upgrades[0].nodes;
@@ -142,7 +142,7 @@ async fn a_version_that_exits_at_startup_is_rolled_back() {
             version_changes(&ended),
             [("validator-0", NEW, false, false), ("validator-0", "0.1.0", true, true)]
         );
-        assert_eq!(ended.memory.version("validator-0").as_deref(), Some("0.1.0"));
+        assert_eq!(ended.memory.version(&"validator-0".into()).as_deref(), Some("0.1.0"));
         let (after, steps) = (&report.steps[1].state, &report.steps);
         assert_eq!(*after, StepEnd::Ok, "the network must make progress: {steps:?}");
         let older = |record: &TimedRecord| matches!(&record.record, Record::Node { node, event: NodeEvent::Wiped } if node == "validator-0");
@@ -191,9 +191,9 @@ async fn a_rollback_step_affects_only_nodes_on_the_new_version() {
             .iter_mut()
             .flat_map(|batch| [&mut batch.forward, &mut batch.rollback])
         {
-            fault.id = fault.id.replace("roll", "undo");
+            fault.id = fault.id.replace("roll", "undo").into();
         }
-        (undo.id, undo.undoes) = ("undo".to_owned(), Some("roll".to_owned()));
+        (undo.id, undo.undoes) = ("undo".into(), Some("roll".into()));
         (undo.to, undo.expect_version) = ("0.1.0".to_owned(), "0.1.0".to_owned());
         plan.steps[1].action = Action::Upgrade(undo);
         let ended = run_with_ready_hook(plan, |memory| memory.add_flaw(None, NEW, Flaw::Dies)).await;
@@ -215,7 +215,7 @@ async fn a_stalled_node_fails_its_gate() {
     assert_eq!(finding.code, "upgrade/gate", "{finding:?}");
     assert_eq!(finding.node.as_deref(), Some("validator-0"));
     assert_eq!(version_changes(&ended).len(), 1, "no other node is upgraded");
-    assert_eq!(ended.memory.version("validator-1").as_deref(), Some("0.1.0"));
+    assert_eq!(ended.memory.version(&"validator-1".into()).as_deref(), Some("0.1.0"));
     assert_eq!(report.steps[1].state, StepEnd::NotReached);
 }
 
@@ -277,7 +277,7 @@ async fn run_with_gate_hook(plan: Plan, on_gated: impl Fn(&Memory) + Send + Sync
 async fn an_exit_after_the_gate_is_a_liveness_failure() {
     let mut plan = upgrade_plan(&[&[0]], OnFailure::Rollback);
     plan.timeouts.settle = Ms::secs(1);
-    let ended = run_with_gate_hook(plan, |memory| memory.die("validator-0", 3)).await;
+    let ended = run_with_gate_hook(plan, |memory| memory.die(&"validator-0".into(), 3)).await;
     ended.assert_verdict(Verdict::LivenessFailed);
     let finding = &ended.finished.report.findings[0];
     assert_eq!(
@@ -287,7 +287,7 @@ async fn an_exit_after_the_gate_is_a_liveness_failure() {
     );
     assert_eq!(ended.finished.report.steps[0].state, StepEnd::Ok);
     assert_eq!(
-        ended.memory.version("validator-0").as_deref(),
+        ended.memory.version(&"validator-0".into()).as_deref(),
         Some(NEW),
         "no rollback is expected"
     );
@@ -330,7 +330,7 @@ async fn a_node_that_does_not_exit_at_the_halt_height_is_detected() {
                 .all(|(code, node)| *code == "upgrade/halt" && node.is_some()),
         "{codes:?}"
     );
-    assert_eq!(ended.memory.version("validator-0").as_deref(), Some("0.1.0"));
+    assert_eq!(ended.memory.version(&"validator-0".into()).as_deref(), Some("0.1.0"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -338,7 +338,10 @@ async fn a_halt_times_out_only_on_a_node_that_has_not_passed_its_height() {
     let mut plan = at_height(30);
     plan.timeouts.start = Ms::secs(1);
     plan.invariants.max_lag = 1000;
-    let ended = run_with_ready_hook(plan, |memory| memory.add_defect("validator-0", NodeDefect::Stalls)).await;
+    let ended = run_with_ready_hook(plan, |memory| {
+        memory.add_defect(&"validator-0".into(), NodeDefect::Stalls)
+    })
+    .await;
     let timeouts = ended.records.iter().filter_map(|stamped| match stamped.record {
         Record::Upgrade {
             state: UpgradeState::Failed { timeout, .. },
@@ -368,14 +371,14 @@ async fn nodes_may_exit_at_the_halt_height_before_the_step_starts() {
             ..
         }) = event
             && sample.height >= 10
-            && memory.version("validator-0").as_deref() == Some("0.1.0")
+            && memory.version(&"validator-0".into()).as_deref() == Some("0.1.0")
         {
-            (0..4).for_each(|node| memory.die(&format!("validator-{node}"), 0));
+            (0..4).for_each(|node| memory.die(&format!("validator-{node}").into(), 0));
         }
     })
     .await;
     ended.assert_verdict(Verdict::Passed);
-    assert_eq!(ended.memory.version("validator-3").as_deref(), Some(NEW));
+    assert_eq!(ended.memory.version(&"validator-3".into()).as_deref(), Some(NEW));
 }
 
 /// Runs an at-height upgrade in which two validators exit at the halt, which leaves the other two without a quorum.
@@ -399,7 +402,7 @@ async fn run_with_nodes_left_behind(exiting_later: &'static [&'static str], code
         let mut exits = exits.lock().unwrap();
         for (_, nodes, code) in exits.extract_if(.., |(height, ..)| sample.height >= *height) {
             for node in nodes {
-                memory.die(node, code);
+                memory.die(&(*node).into(), code);
             }
         }
     })
@@ -410,7 +413,7 @@ async fn run_with_nodes_left_behind(exiting_later: &'static [&'static str], code
 async fn nodes_that_are_left_behind_are_upgraded_after_the_others() {
     let ended = run_with_nodes_left_behind(&["validator-2", "validator-3"], 0).await;
     ended.assert_verdict(Verdict::Passed);
-    assert_eq!(ended.memory.version("validator-3").as_deref(), Some(NEW));
+    assert_eq!(ended.memory.version(&"validator-3".into()).as_deref(), Some(NEW));
 }
 
 #[tokio::test(start_paused = true)]
@@ -419,8 +422,8 @@ async fn a_node_that_is_left_behind_must_still_halt() {
     ended.assert_verdict(Verdict::ExpectationFailed);
     let not_halted = ["validator-2", "validator-3"].map(|node| ("upgrade/halt", Some(node)));
     assert_eq!(ended.codes(), not_halted);
-    assert_eq!(ended.memory.version("validator-0").as_deref(), Some(NEW));
-    assert_eq!(ended.memory.version("validator-3").as_deref(), Some("0.1.0"));
+    assert_eq!(ended.memory.version(&"validator-0".into()).as_deref(), Some(NEW));
+    assert_eq!(ended.memory.version(&"validator-3".into()).as_deref(), Some("0.1.0"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -442,8 +445,8 @@ fn key_move_plan(chain: &str) -> Plan {
         upgrade.to = "0.1.0".to_owned();
         upgrade.expect_version = "0.1.0".to_owned();
         upgrade.keys = Some(KeyMove {
-            from: "validator-0".to_owned(),
-            to: "validator-3".to_owned(),
+            from: "validator-0".into(),
+            to: "validator-3".into(),
             power: 10,
         });
     }
@@ -481,7 +484,7 @@ async fn a_key_moves_with_its_signing_state() {
         );
         let signed = |node| ended.memory.signed(node).unwrap();
         assert_eq!(
-            (signed("validator-0"), signed("validator-3")),
+            (signed(&"validator-0".into()), signed(&"validator-3".into())),
             ("validator-0".into(), "validator-0".into())
         );
         assert_eq!(restarted(&ended), ["validator-0", "validator-3"]);
@@ -495,7 +498,7 @@ async fn a_moved_key_counts_for_its_new_holder() {
     let set = |nodes: [&str; 3]| BTreeMap::from(nodes.map(|node| (node.to_owned(), 10)));
     let validators_record = |after: &TimedRecord, height| TimedRecord {
         record: Record::Validators {
-            node: "validator-1".to_owned(),
+            node: "validator-1".into(),
             sent: after.at,
             height,
             powers: set(["validator-0", "validator-1", "validator-2"]),
@@ -542,13 +545,13 @@ async fn a_key_is_not_moved_if_its_old_holder_ran_again() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_is_queried_again_on_an_upgraded_node() {
     let tx = trialnet_model::Tx {
-        id: "t".to_owned(),
+        id: "t".into(),
         body: trialnet_model::TxBody::Raw("a=b".to_owned()),
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         fails: None,
         from: None,
     };
-    let committed = || expect(Condition::Tx { of: "t".to_owned() }, Window::Within(Ms::secs(10)));
+    let committed = || expect(Condition::Tx { of: "t".into() }, Window::Within(Ms::secs(10)));
     let roll = upgrade(&[&[1]], OnFailure::Stop);
     let mut plan = plan(vec![
         ("t", Action::Tx(tx)),

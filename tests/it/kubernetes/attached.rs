@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::ResourceExt;
 use serde_json::Value;
+use trialnet_host::env;
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::image;
-use trialnet_host::env;
 use trialnet_model::verdict::Verdict;
 
 use super::cluster::wait_until;

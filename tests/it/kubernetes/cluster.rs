@@ -11,6 +11,7 @@ use kube::ResourceExt;
 use kube::api::{ApiResource, DeleteParams};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use trialnet_host::env;
 use trialnet_host::registry;
 use trialnet_host::registry::ClusterLocation;
 use trialnet_kubernetes::api::{Api, Cause, Manifest};
@@ -18,9 +19,8 @@ use trialnet_kubernetes::objects::{EXPIRES, MANAGED_BY, MANAGER, OWNER, RUN, SCE
 use trialnet_kubernetes::provider::Flags;
 use trialnet_kubernetes::reaper::{Reaper, Setup};
 use trialnet_kubernetes::{gc, provider, teardown};
+use trialnet_model::Ms;
 use trialnet_model::record::Record;
-use trialnet_host::env;
-use trialnet_model::{Ms};
 
 use super::opt_in::{self, cluster, tool};
 use crate::support::{self, exe, is_full_suite};

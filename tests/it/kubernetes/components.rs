@@ -93,12 +93,12 @@ fn component(index: usize, peer: Option<String>) -> Component {
 }
 
 async fn components(ops: &NodeOps, node: &str) -> Vec<ComponentState> {
-    ops.nodes.state(node).await.unwrap().components
+    ops.nodes.state(&node.into()).await.unwrap().components
 }
 
 /// Returns whether the service sends a greeting on its port.
 async fn responds(ops: &NodeOps, node: &str, service: &str) -> bool {
-    let endpoint = ops.nodes.endpoint(node, service).unwrap();
+    let endpoint = ops.nodes.endpoint(&node.into(), service).unwrap();
     let greeting = async {
         let mut stream = TcpStream::connect(endpoint.address).await?;
         stream.read_u8().await
@@ -109,18 +109,18 @@ async fn responds(ops: &NodeOps, node: &str, service: &str) -> bool {
 
 async fn deploy_network(backend: &Kubernetes) -> Result<NodeOps, InfraError> {
     let requests = NODES.map(|node| NodeRequest {
-        node: node.to_owned(),
+        node: node.into(),
         ports: SERVICES.map(|(name, number)| Port::new(name, number)).to_vec(),
         volumes: vec!["home".to_owned()],
     });
     let link = LinkId {
-        from: NODES[0].to_owned(),
-        to: NODES[1].to_owned(),
+        from: NODES[0].into(),
+        to: NODES[1].into(),
         port: "network".to_owned(),
     };
     let addresses = backend.reserve(&requests, std::slice::from_ref(&link)).await?;
     let specs = NODES.map(|node| NodeSpec {
-        name: node.to_owned(),
+        name: node.into(),
         components: (0..SERVICES.len())
             .map(|index| {
                 let peer = (index == 0 && node == link.from).then(|| addresses.links[&link].to_string());
@@ -135,7 +135,7 @@ async fn deploy_network(backend: &Kubernetes) -> Result<NodeOps, InfraError> {
 
 /// Kills a node, and wipes so many files that supervisors would race if each of them removed the files.
 async fn assert_wipe_empties_shared_volume(ops: &NodeOps, node: &str) {
-    ops.nodes.control(node, ProcessOp::Kill(None)).await.unwrap();
+    ops.nodes.control(&node.into(), ProcessOp::Kill(None)).await.unwrap();
     wait_until("all components have exited", async || {
         components(ops, node)
             .await
@@ -146,10 +146,13 @@ async fn assert_wipe_empties_shared_volume(ops: &NodeOps, node: &str) {
     let volumes = ops.volumes().unwrap();
     for index in 0..100 {
         let (file, text) = (format!("file-{index}"), "data".to_owned());
-        volumes.copy(node, &SnapshotOp::Write { file, text }).await.unwrap();
+        volumes
+            .copy(&node.into(), &SnapshotOp::Write { file, text })
+            .await
+            .unwrap();
     }
-    volumes.wipe(node, &[]).await.unwrap();
-    assert_eq!(volumes.digests(node, "*").await.unwrap().len(), 0);
+    volumes.wipe(&node.into(), &[]).await.unwrap();
+    assert_eq!(volumes.digests(&node.into(), "*").await.unwrap().len(), 0);
 }
 
 #[tokio::test]
@@ -170,7 +173,7 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
         assert_eq!(before.len(), 6);
 
         ops.nodes
-            .control("node-0", ProcessOp::Kill(Some("executor")))
+            .control(&"node-0".into(), ProcessOp::Kill(Some("executor")))
             .await
             .unwrap();
         wait_until("the executor has exited", async || {
@@ -187,7 +190,7 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
         })
         .await;
 
-        ops.nodes.control("node-0", ProcessOp::Start).await.unwrap();
+        ops.nodes.control(&"node-0".into(), ProcessOp::Start).await.unwrap();
         wait_until("the executor is running again", async || {
             responds(&ops, "node-0", "executor").await
         })
@@ -207,7 +210,7 @@ async fn killing_and_restarting_one_component_does_not_affect_the_others() {
         // A component that exits while another is kept down restarts together with it when the lease expires.
         let storage = component_in(&pod_of(&api, backend.namespace(), "node-1").await, "storage");
         ops.nodes
-            .control("node-1", ProcessOp::Kill(Some("executor")))
+            .control(&"node-1".into(), ProcessOp::Kill(Some("executor")))
             .await
             .unwrap();
         assert!(storage.signal(Signal::SIGKILL));
@@ -254,7 +257,7 @@ async fn a_file_on_the_host_is_uploaded_to_each_new_pod() {
     let backend = Kubernetes::new(options(&dir), records);
     let done = AssertUnwindSafe(async {
         let request = NodeRequest {
-            node: NODE.to_owned(),
+            node: NODE.into(),
             ports: SERVICES.map(|(name, number)| Port::new(name, number)).to_vec(),
             volumes: vec!["home".to_owned()],
         };
@@ -262,7 +265,7 @@ async fn a_file_on_the_host_is_uploaded_to_each_new_pod() {
         let (path, text) = (scratch.join("genesis.json"), "0123456789".repeat(200_000));
         std::fs::write(&path, &text).unwrap();
         let mut spec = NodeSpec {
-            name: NODE.to_owned(),
+            name: NODE.into(),
             components: vec![component(0, None), component(1, None)],
             volumes: vec!["home".to_owned()],
             started: true,
@@ -275,15 +278,21 @@ async fn a_file_on_the_host_is_uploaded_to_each_new_pod() {
             write: WritePolicy::Always,
         });
         let ops = backend.apply(&[spec]).await.unwrap();
-        let read = async || ops.volumes().unwrap().read(NODE, "config/genesis.json").await.unwrap();
+        let read = async || {
+            ops.volumes()
+                .unwrap()
+                .read(&NODE.into(), "config/genesis.json")
+                .await
+                .unwrap()
+        };
         assert!(read().await == text, "the first pod has another file");
         ops.pods()
             .unwrap()
-            .remove_pod(NODE, Removal::Delete { grace: None })
+            .remove_pod(&NODE.into(), Removal::Delete { grace: None })
             .await
             .unwrap();
         wait_until("the new pod runs", async || {
-            let state = ops.nodes.state(NODE).await;
+            let state = ops.nodes.state(&NODE.into()).await;
             state.is_ok_and(|state| state.components[0].generation == 2)
         })
         .await;

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use trialnet_host::env;
 use trialnet_kubernetes::api::Api;
 use trialnet_kubernetes::provider;
 use trialnet_kubernetes::provider::{Cluster, Flags};
-use trialnet_host::env;
-use trialnet_model::{Kubernetes};
+use trialnet_model::Kubernetes;
 
 use crate::support;
 

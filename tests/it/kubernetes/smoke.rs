@@ -1,8 +1,8 @@
 //! One short run for each basic capability of the Kubernetes backend. The timeouts only guard against hangs.
 
 use nix::sys::signal::Signal;
-use trialnet_kubernetes::api::Api;
 use trialnet_host::env;
+use trialnet_kubernetes::api::Api;
 use trialnet_model::verdict::Verdict;
 
 use super::harness::{ACTIVE_FAULT_STEPS, ForeignObjects, RUN_TIMEOUT, Run};

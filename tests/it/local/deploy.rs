@@ -9,7 +9,7 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
     let mut missing = component(Vec::new());
     missing.program = program_on_path("no-such-chain", "fetch it");
     let spec = |name: &str, component| NodeSpec {
-        name: name.to_owned(),
+        name: name.into(),
         components: vec![component],
         volumes: Vec::new(),
         started: true,
@@ -24,7 +24,7 @@ async fn a_missing_binary_is_reported_before_any_node_starts() {
         error.to_string().contains("no-such-chain") && error.to_string().contains("fetch it"),
         "{error}"
     );
-    assert!(net.local.state("good").await.is_err());
+    assert!(net.local.state(&"good".into()).await.is_err());
     net.down().await;
 }
 
@@ -54,7 +54,7 @@ async fn jobs_run_to_completion_or_time_out() {
     // A node's job can use the node's volumes before the node is created.
     let mut own = job("pwd | tee made", Ms::secs(60));
     own.outputs = vec!["m*".to_owned()];
-    own.node = Some("later".to_owned());
+    own.node = Some("later".into());
     own.volumes = vec!["home".to_owned()];
     let output = net.local.run_job(&own).await.unwrap();
     assert!(output.stdout.ends_with(b"/homes/later/home\n"), "{output:?}");
@@ -101,7 +101,7 @@ async fn concurrent_runs_share_no_address() {
     };
     let (one, two) = tokio::join!(Net::up(config()), Net::up(config()));
     let all = |net: &Net| {
-        let own = (0..2).map(|index| net.local.endpoint(&name(index), "p2p").unwrap().address);
+        let own = (0..2).map(|index| net.local.endpoint(&name(index).as_str().into(), "p2p").unwrap().address);
         own.chain(net.addresses.links.values().copied()).collect::<Vec<_>>()
     };
     assert!(all(&one).iter().all(|address| !all(&two).contains(address)));
@@ -127,12 +127,12 @@ async fn teardown_is_safe_at_any_time_and_can_keep_homes() {
     );
 
     let net = Net::with_nodes(2).await;
-    let address = net.local.endpoint("n-1", "p2p").unwrap().address;
+    let address = net.local.endpoint(&"n-1".into(), "p2p").unwrap().address;
     wait_until("the node accepts connections", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
-    net.local.control("n-1", ProcessOp::Pause).await.unwrap();
+    net.local.control(&"n-1".into(), ProcessOp::Pause).await.unwrap();
     let left = net
         .local
         .destroy(Teardown {
@@ -165,7 +165,7 @@ async fn a_dropped_backend_is_torn_down_by_its_supervisor() {
         process_table::pids_of_run(&net.run).len() == 3
     })
     .await;
-    net.local.control("n-1", ProcessOp::Pause).await.unwrap();
+    net.local.control(&"n-1".into(), ProcessOp::Pause).await.unwrap();
     let (run, dir) = (net.run.clone(), net.dir.clone());
     drop(net);
     assert_gone(&run, dir.path()).await;

@@ -9,30 +9,39 @@ async fn restarting_one_component_leaves_the_other_running() {
     deploy_two_components(&net).await;
     let ops = net.local.ops();
     let states = async || {
-        let components = net.local.state("two").await.unwrap().components;
+        let components = net.local.state(&"two".into()).await.unwrap().components;
         let state = |component: trialnet_model::record::process::ComponentState| (component.run, component.generation);
         components.into_iter().map(state).collect::<Vec<_>>()
     };
     let socket = net.path("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();
-    ops.nodes.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
+    ops.nodes
+        .control(&"two".into(), ProcessOp::Kill(Some("core")))
+        .await
+        .unwrap();
     assert_eq!(
         states().await,
         [(ExecutionState::Running, 1), (ExecutionState::Gone, 1)]
     );
-    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+    ops.nodes.control(&"two".into(), ProcessOp::Start).await.unwrap();
     assert_eq!(
         states().await,
         [(ExecutionState::Running, 1), (ExecutionState::Running, 2)]
     );
     assert!(socket.exists(), "the files of a running component must not change");
-    ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
-    ops.nodes.control("two", ProcessOp::Kill(Some("app"))).await.unwrap();
+    ops.nodes
+        .control(&"two".into(), ProcessOp::Kill(Some("app")))
+        .await
+        .unwrap();
+    ops.nodes
+        .control(&"two".into(), ProcessOp::Kill(Some("app")))
+        .await
+        .unwrap();
     assert_eq!(
-        code_of(ops.volumes().unwrap().wipe("two", &[]).await),
+        code_of(ops.volumes().unwrap().wipe(&"two".into(), &[]).await),
         "infra/node-running"
     );
-    ops.nodes.control("two", ProcessOp::Start).await.unwrap();
+    ops.nodes.control(&"two".into(), ProcessOp::Start).await.unwrap();
     assert_eq!(
         states().await,
         [(ExecutionState::Running, 2), (ExecutionState::Running, 2)]
@@ -42,14 +51,14 @@ async fn restarting_one_component_leaves_the_other_running() {
         "stale files of a killed component must be removed before it restarts"
     );
     assert_eq!(
-        code_of(ops.nodes.control("two", ProcessOp::Start).await),
+        code_of(ops.nodes.control(&"two".into(), ProcessOp::Start).await),
         "infra/node-running"
     );
     assert_eq!(
-        code_of(ops.nodes.control("two", ProcessOp::Kill(Some("none"))).await),
+        code_of(ops.nodes.control(&"two".into(), ProcessOp::Kill(Some("none"))).await),
         "infra/io"
     );
-    ops.nodes.control("two", ProcessOp::Kill(None)).await.unwrap();
+    ops.nodes.control(&"two".into(), ProcessOp::Kill(None)).await.unwrap();
     assert_eq!(states().await, [(ExecutionState::Gone, 2), (ExecutionState::Gone, 2)]);
     net.down().await;
 }
@@ -60,7 +69,7 @@ async fn replacing_one_component_leaves_the_other_running() {
     let net = Net::with_nodes(0).await;
     let mut spec = deploy_two_components(&net).await;
     let states = async || {
-        let components = net.local.state("two").await.unwrap().components;
+        let components = net.local.state(&"two".into()).await.unwrap().components;
         components
             .iter()
             .map(|one| (one.run, one.generation))
@@ -69,20 +78,20 @@ async fn replacing_one_component_leaves_the_other_running() {
     let socket = net.path("run/homes/two/data/absent");
     std::fs::write(&socket, "of the app that runs").unwrap();
     let stop = ProcessOp::Stop(StopLimits::fixed(Ms::secs(30)), Some("core"));
-    net.local.control("two", stop).await.unwrap();
+    net.local.control(&"two".into(), stop).await.unwrap();
     assert_eq!(
         states().await,
         [(ExecutionState::Running, 1), (ExecutionState::Gone, 1)]
     );
     "2".clone_into(&mut spec.components[1].version);
     let replace = ProcessOp::Replace(&spec, Some("core"));
-    net.local.control("two", replace).await.unwrap();
+    net.local.control(&"two".into(), replace).await.unwrap();
     assert_eq!(
         states().await,
         [(ExecutionState::Running, 1), (ExecutionState::Running, 2)]
     );
     assert!(socket.exists(), "the files of a running component must not change");
-    let log = std::fs::read_to_string(net.local.log("two", "core")).unwrap();
+    let log = std::fs::read_to_string(net.local.log(&"two".into(), "core")).unwrap();
     assert!(log.contains("core 2, generation 2"), "{log}");
     net.down().await;
 }
@@ -124,13 +133,16 @@ async fn lease_expiry_restarts_a_killed_component_and_its_exited_sibling() {
     };
     let mut net = Net::up(config).await;
     deploy_two_components(&net).await;
-    net.local.control("two", ProcessOp::Kill(Some("core"))).await.unwrap();
-    let app = net.local.state("two").await.unwrap().components[0].pid.unwrap();
+    net.local
+        .control(&"two".into(), ProcessOp::Kill(Some("core")))
+        .await
+        .unwrap();
+    let app = net.local.state(&"two".into()).await.unwrap().components[0].pid.unwrap();
     crate::killed::send_signal(u64::from(app), nix::sys::signal::Signal::SIGKILL);
     let observed = net.wait_for_error("infra/lease-lost").await;
     assert!(observed.contains("restarted: two"), "{observed}");
     wait_until("both are up again", async || {
-        let components = net.local.state("two").await.unwrap().components;
+        let components = net.local.state(&"two".into()).await.unwrap().components;
         let up = |component: &trialnet_model::record::process::ComponentState| {
             (component.run, component.generation) == (ExecutionState::Running, 2)
         };
@@ -160,7 +172,7 @@ async fn a_child_that_left_the_process_group_is_paused_with_its_node_and_killed_
         (ProcessOp::Pause, ExecutionState::Paused),
         (ProcessOp::Resume, ExecutionState::Running),
     ] {
-        net.local.control("n-0", op).await.unwrap();
+        net.local.control(&"n-0".into(), op).await.unwrap();
         let has_state = |pid| process_table::process_status(pid).unwrap().run == expected;
         wait_until(&format!("both processes are {expected:?}"), async || {
             pids().into_iter().all(has_state)
@@ -168,7 +180,7 @@ async fn a_child_that_left_the_process_group_is_paused_with_its_node_and_killed_
         .await;
     }
     send_signal(
-        net.local.state("n-0").await.unwrap().components[0].pid.unwrap(),
+        net.local.state(&"n-0".into()).await.unwrap().components[0].pid.unwrap(),
         Signal::SIGKILL,
     );
     let requested = net.wait_for_record("the exit", |record| match record {
@@ -192,14 +204,14 @@ async fn a_node_whose_grace_period_outlasts_the_lease_is_restarted_later() {
         ..NetConfig::default()
     };
     let net = Net::up(config).await;
-    let address = net.local.endpoint("n-0", "p2p").unwrap().address;
+    let address = net.local.endpoint(&"n-0".into(), "p2p").unwrap().address;
     wait_until("the node ignores SIGTERM", async || {
         tokio::net::TcpStream::connect(address).await.is_ok()
     })
     .await;
     let stopped = net
         .local
-        .control("n-0", ProcessOp::Stop(StopLimits::fixed(Ms::secs(2)), None))
+        .control(&"n-0".into(), ProcessOp::Stop(StopLimits::fixed(Ms::secs(2)), None))
         .await;
     assert_eq!(stopped.unwrap_err().code().as_str(), "infra/stop-timeout");
     wait_until("the node is restarted", async || net.generation(0).await == 2).await;
@@ -219,9 +231,15 @@ async fn a_twin_is_killed_and_a_clock_is_reset_when_the_lease_expires() {
         offset_ms: 60_000,
         drift_ppm: 0,
     };
-    net.local.ops().clocks().unwrap().set_clock("n-0", skew).await.unwrap();
-    net.local.control("n-1", ProcessOp::Kill(None)).await.unwrap();
-    net.local.control("n-1", ProcessOp::StartLeased).await.unwrap();
+    net.local
+        .ops()
+        .clocks()
+        .unwrap()
+        .set_clock(&"n-0".into(), skew)
+        .await
+        .unwrap();
+    net.local.control(&"n-1".into(), ProcessOp::Kill(None)).await.unwrap();
+    net.local.control(&"n-1".into(), ProcessOp::StartLeased).await.unwrap();
 
     let observed = net.wait_for_error("infra/lease-lost").await;
     assert!(observed.ends_with("; killed: n-1; reset the clock: n-0"), "{observed}");

@@ -15,12 +15,12 @@ fn cpu_stress(threads: u32) -> Stress {
 }
 
 fn stress_request(stresses: &[(&str, Stress)]) -> SupervisorRequest {
-    let named = stresses.iter().map(|(fault, stress)| ((*fault).to_owned(), *stress));
+    let named = stresses.iter().map(|(fault, stress)| ((*fault).into(), *stress));
     SupervisorRequest::Stress(named.collect())
 }
 
 async fn stressor_state(client: &mut Client, fault: &str) -> Option<StressUsage> {
-    client.query(SupervisorRequest::MeasureStress(fault.to_owned())).await
+    client.query(SupervisorRequest::MeasureStress(fault.into())).await
 }
 
 /// Returns the PIDs of the stressor processes.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::record::traffic::Transport;
 use trialnet_model::verdict::{Report, Verdict};
-use trialnet_model::{BackendKind, Fault, Impairment, LinkFaults, Plan, Start, Targets};
+use trialnet_model::{BackendKind, Fault, Impairment, LinkFaults, NodeName, Plan, Start, Targets};
 use trialnet_testkit::{Memory, Route};
 
 use super::SeededRng;
@@ -32,7 +32,7 @@ impl Bypass {
             return None;
         }
         // A node that is down has no sockets, so the verdict is certain only for nodes that always run.
-        let mut stopped: BTreeSet<&String> = plan.upgrades().flat_map(|(_, upgrade)| upgrade.nodes()).collect();
+        let mut stopped: BTreeSet<&NodeName> = plan.upgrades().flat_map(|(_, upgrade)| upgrade.nodes()).collect();
         stopped.extend((all().filter(|fault| !fault.impact().acts_on_links())).flat_map(|fault| fault.targets.nodes()));
         let nodes = &plan.network.nodes;
         let runs = |node: usize| nodes[node].start == Start::Auto && !stopped.contains(&nodes[node].name);

@@ -111,7 +111,7 @@ impl Trial {
         let mut next_noise = noise_at;
         let disturb = |memory: &Memory, elapsed: Ms| {
             for (node, request, how) in degraded.extract_if(.., |_| elapsed >= degraded_at) {
-                memory.add_defect(&format!("validator-{node}"), NodeDefect::Degraded(request, how));
+                memory.add_defect(&format!("validator-{node}").into(), NodeDefect::Degraded(request, how));
             }
             if !self.is_noisy || elapsed < next_noise {
                 return Vec::new();
@@ -156,7 +156,7 @@ fn draw_degradation(rng: &mut SeededRng, correct: bool) -> (Request, Degradation
 /// Returns the records of one second with spinning nodes, and a service that waits for a CPU.
 fn noise() -> Vec<Record> {
     let wait = |node: &str, used| Record::CpuWait {
-        node: node.to_owned(),
+        node: node.into(),
         component: "node".to_owned(),
         wait: CpuWait {
             waited: Ms(900),

@@ -6,10 +6,10 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use trialnet_files::confined::ConfinedDir;
 use trialnet_model::Ms;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::disk::{DiskOperation, DiskSample, PROBE_FILE_PREFIX, SYNCED_MARKER, UNSYNCED_MARKER};
-use trialnet_files::confined::ConfinedDir;
 use trialnet_tasks as tasks;
 
 /// A measurement ends after this many operations, or with the first that finishes after this time.

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use trialnet_model::fault::volume::SnapshotOp;
 use trialnet_files::archive::{self, Selection};
 use trialnet_files::confined::ConfinedDir;
+use trialnet_model::fault::volume::SnapshotOp;
 
 /// The most bytes of the archive in one part.
 const PART_SIZE: u64 = 1 << 20;

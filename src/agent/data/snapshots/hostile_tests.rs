@@ -9,10 +9,10 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 use tar::EntryType;
-use trialnet_model::definition::spec::WritePolicy;
-use trialnet_model::fault::volume::{Damage, SnapshotOp};
 use trialnet_files::archive::{self, Selection};
 use trialnet_files::confined::ConfinedDir;
+use trialnet_model::definition::spec::WritePolicy;
+use trialnet_model::fault::volume::{Damage, SnapshotOp};
 
 use crate::data::{corrupt, files, large_files, snapshots};
 

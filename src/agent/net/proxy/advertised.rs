@@ -95,7 +95,7 @@ impl Listener {
         let Self { address, owner, .. } = self;
         let (dialer, reason) = match identify_dialer(&self.run, client, *address)? {
             Dialer::Node(node) if let Some(route) = self.routes.get(&node) => return Some(*route),
-            Dialer::Node(node) => (node, format!("it is not a peer of {owner}")),
+            Dialer::Node(node) => (node.into(), format!("it is not a peer of {owner}")),
             Dialer::Other => (
                 "a process outside the nodes".to_owned(),
                 "only a node and its peers can use that address; a client needs the node's `host`".to_owned(),
@@ -127,13 +127,13 @@ mod tests {
         let (_reserved, listen) = reserve_port();
         let mut listeners = BTreeMap::new();
         for node in ["a", "b", "c"] {
-            listeners.insert(node.to_owned(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+            listeners.insert(NodeName::from(node), TcpListener::bind("127.0.0.1:0").await.unwrap());
         }
         let reserved = [reserve_port(), reserve_port(), reserve_port()];
-        let define = |((node, target), (_, proxy)): ((&String, &TcpListener), &(_, SocketAddr))| LinkDef {
+        let define = |((node, target), (_, proxy)): ((&NodeName, &TcpListener), &(_, SocketAddr))| LinkDef {
             link: LinkId {
                 from: node.clone(),
-                to: "c".to_owned(),
+                to: "c".into(),
                 port: "p2p".to_owned(),
             },
             listen: *proxy,
@@ -154,7 +154,11 @@ mod tests {
             let script = format!("exec 3<>/dev/tcp/{ip}/{port}; printf {node} >&3; read <&3");
             let mut command = Command::new("bash");
             command.args(["-c", &script]).kill_on_drop(true);
-            let _dialer = command.env(RUN_VARIABLE, &run).env(variable, node).spawn().unwrap();
+            let _dialer = command
+                .env(RUN_VARIABLE, &run)
+                .env(variable, node.as_str())
+                .spawn()
+                .unwrap();
             let (mut stream, _) = listener.accept().await.unwrap();
             assert_eq!(stream.read_u8().await.unwrap(), node.as_bytes()[0]);
         }

@@ -12,11 +12,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
-use trialnet_model::Ms;
 use trialnet_model::error::{Context as _, InfraCode, InfraError};
 use trialnet_model::fault::link::{LinkId, LinkShape};
 use trialnet_model::fault::port::{ClientPlace, PortSample, PortShapes};
 use trialnet_model::sync::lock;
+use trialnet_model::{Ms, NodeName};
 
 use super::{Links, ProbeRoutes, Route, socket_for, unknown_link};
 
@@ -33,10 +33,10 @@ struct Proxies {
     addresses: BTreeMap<LinkId, SocketAddr>,
 }
 
-fn link_to(node: &str, port: &str) -> LinkId {
+fn link_to(node: &NodeName, port: &str) -> LinkId {
     LinkId {
         // No node has this name.
-        from: "the host".to_owned(),
+        from: "the host".into(),
         to: node.to_owned(),
         port: port.to_owned(),
     }
@@ -50,7 +50,7 @@ impl PortProxies {
     /// `infra/address` if `listen` is in use.
     pub fn open(
         &self,
-        node: &str,
+        node: &NodeName,
         port: &str,
         listen: SocketAddr,
         target: SocketAddr,
@@ -104,7 +104,7 @@ impl PortProxies {
     ///
     /// # Errors
     /// If the port has no proxy, or the connection fails.
-    pub async fn probe(&self, node: &str, port: &str, limit: Ms) -> Result<PortSample, InfraError> {
+    pub async fn probe(&self, node: &NodeName, port: &str, limit: Ms) -> Result<PortSample, InfraError> {
         let link = link_to(node, port);
         let proxy = lock(&self.proxies)
             .as_ref()
@@ -151,13 +151,13 @@ mod tests {
     async fn a_fault_acts_on_one_port_until_it_is_replaced() {
         let (proxies, any) = (PortProxies::default(), "127.0.0.1:0".parse().unwrap());
         let node = TcpListener::bind(any).await.unwrap();
-        let [rpc, _] = ["rpc", "api"].map(|port| proxies.open("a", port, any, node.local_addr().unwrap()).unwrap());
-        let set = |shape| {
+        let [rpc, _] = ["rpc", "api"].map(|port| {
             proxies
-                .set(&[(("a".to_owned(), "rpc".to_owned()), shape)].into())
+                .open(&"a".into(), port, any, node.local_addr().unwrap())
                 .unwrap()
-        };
-        let probe = async |port, limit| proxies.probe("a", port, limit).await.unwrap().round_trip;
+        });
+        let set = |shape| proxies.set(&[(("a".into(), "rpc".to_owned()), shape)].into()).unwrap();
+        let probe = async |port, limit| proxies.probe(&"a".into(), port, limit).await.unwrap().round_trip;
 
         set(PortShape::CUT);
         let mut client = TcpStream::connect(rpc).await.unwrap();

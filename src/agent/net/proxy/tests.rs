@@ -7,8 +7,8 @@ const LIMIT: Duration = HANG_GUARD.duration();
 
 fn id() -> LinkId {
     LinkId {
-        from: "a".to_owned(),
-        to: "b".to_owned(),
+        from: "a".into(),
+        to: "b".into(),
         port: "p2p".to_owned(),
     }
 }

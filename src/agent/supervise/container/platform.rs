@@ -4,16 +4,17 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::UNIX_EPOCH;
 
+use trialnet_files::confined::ConfinedDir;
 use trialnet_host::process_table::{self, Member, ProcessId};
 use trialnet_host::resources;
+use trialnet_logs::crash::ExitLog;
+use trialnet_model::NodeName;
 use trialnet_model::error::{Context, InfraCode, InfraError};
 use trialnet_model::fault::link::LinkShape;
-use trialnet_files::confined::ConfinedDir;
 use trialnet_model::plan::command::Exec;
-use trialnet_secrets::{MaskedWriter, Secrets};
 use trialnet_model::record::NodeEvent;
-use trialnet_logs::crash::ExitLog;
 use trialnet_model::record::oom::OomKill;
+use trialnet_secrets::{MaskedWriter, Secrets};
 use trialnet_tasks as tasks;
 
 use super::output::{Log, Output};
@@ -240,11 +241,11 @@ impl Platform for Container {
         members
     }
 
-    fn flush_output(&mut self, _: &str, leader: u32) {
+    fn flush_output(&mut self, _: &NodeName, leader: u32) {
         self.children.finish_assertions(leader);
     }
 
-    async fn exit_log(&mut self, _: &str, _: &str, exit: Exit) -> ExitLog {
+    async fn exit_log(&mut self, _: &NodeName, _: &str, exit: Exit) -> ExitLog {
         let mut log = match self.output.take() {
             Some(output) => output.finish().await,
             None => ExitLog::default(),
@@ -270,7 +271,7 @@ impl Platform for Container {
         self.check_saved(saved);
     }
 
-    fn publish(&mut self, node: &str, event: NodeEvent, process: &Process) {
+    fn publish(&mut self, node: &NodeName, event: NodeEvent, process: &Process) {
         if let NodeEvent::Exited { code, signal, .. } = event {
             self.last_exit = Exit { code, signal };
         }

@@ -126,8 +126,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let cut = [LinkShape {
             link: LinkId {
-                from: "a-0".to_owned(),
-                to: "b-0".to_owned(),
+                from: "a-0".into(),
+                to: "b-0".into(),
                 port: "p2p".to_owned(),
             },
             cut: true,

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use nix::sys::signal::Signal;
 use trialnet_host::process_table;
 use trialnet_host::process_table::ProcessId;
-use trialnet_model::Stress;
+use trialnet_model::{StepId, Stress};
 
 use crate::process::stress;
 
@@ -20,9 +20,9 @@ pub(super) struct Stressors {
     /// The path of the node's data volume, which `disk_fill` faults fill; `None` if the node has no volume.
     volume: Option<PathBuf>,
     /// The running stressors, by fault ID.
-    pub(super) running: BTreeMap<String, (Stress, ProcessId)>,
+    pub(super) running: BTreeMap<StepId, (Stress, ProcessId)>,
     /// The most recently started stressor process of each fault, by fault ID.
-    pub(super) last: BTreeMap<String, ProcessId>,
+    pub(super) last: BTreeMap<StepId, ProcessId>,
     /// The stressor PIDs that are not reaped yet. They are children of the supervisor but not part of the component.
     pub(super) pids: BTreeSet<u32>,
 }
@@ -37,7 +37,7 @@ impl Stressors {
     }
 
     /// Kills the stressors that `desired` does not list with the same settings. Does not wait for them to exit.
-    pub(super) fn retain(&mut self, desired: &BTreeMap<String, Stress>) {
+    pub(super) fn retain(&mut self, desired: &BTreeMap<StepId, Stress>) {
         self.running.retain(|fault, (stress, process)| {
             let is_kept = desired.get(fault) == Some(stress);
             if !is_kept {
@@ -48,7 +48,7 @@ impl Stressors {
     }
 
     /// Makes the running stressors match `desired`, whose keys are fault IDs.
-    pub(super) fn set(&mut self, desired: &BTreeMap<String, Stress>) -> io::Result<()> {
+    pub(super) fn set(&mut self, desired: &BTreeMap<StepId, Stress>) -> io::Result<()> {
         self.retain(desired);
         for (fault, stress) in desired {
             if !self.running.contains_key(fault) {
@@ -73,7 +73,7 @@ impl Stressors {
     }
 
     /// Returns the settings of the running stressors, by fault ID.
-    pub(super) fn settings(&self) -> BTreeMap<String, Stress> {
+    pub(super) fn settings(&self) -> BTreeMap<StepId, Stress> {
         let running = self.running.iter();
         running.map(|(fault, (stress, _))| (fault.clone(), *stress)).collect()
     }
@@ -85,7 +85,7 @@ impl Stressors {
 
     /// Records that the child `pid` has exited. If it was a stressor that should still be running, returns its fault
     /// ID.
-    pub(super) fn forget(&mut self, pid: u32) -> Option<String> {
+    pub(super) fn forget(&mut self, pid: u32) -> Option<StepId> {
         self.pids.remove(&pid);
         let (fault, _) = self.running.iter().find(|(_, (_, process))| process.pid == pid)?;
         let fault = fault.clone();

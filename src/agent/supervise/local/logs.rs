@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use trialnet_host::resources::disk_watch::{DiskWatch, NoSpaceSearch};
+use trialnet_logs::crash::ExitLog;
 use trialnet_model::NodeName;
 use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_secrets::MaskedWriter;
-use trialnet_logs::crash::ExitLog;
 
 use crate::data::files::log_path;
 use crate::process::log_pipe::LogPipe;
@@ -78,7 +78,7 @@ impl Logs {
     }
 
     /// Copies all output that the processes of `node` have written so far to their logs.
-    pub(super) fn flush(&mut self, node: &str) {
+    pub(super) fn flush(&mut self, node: &NodeName) {
         let Some(pipes) = self.pipes.get_mut(node) else { return };
         for pipe in pipes.iter() {
             pipe.flush();
@@ -87,7 +87,7 @@ impl Logs {
     }
 
     /// Like [`Self::flush`], but fails if any output of `node` has been lost.
-    pub(super) fn sync(&mut self, node: &str) -> Result<(), InfraError> {
+    pub(super) fn sync(&mut self, node: &NodeName) -> Result<(), InfraError> {
         self.flush(node);
         match self.pipes.get(node).into_iter().flatten().find_map(LogPipe::error) {
             Some(error) => Err(InfraError::new(InfraCode::Io, format!("cannot write the log: {error}"))),
@@ -96,7 +96,7 @@ impl Logs {
     }
 
     /// Returns the end of the output of a component's latest process; empty if the log is unreadable.
-    pub(super) fn read_end(&self, node: &str, component: &str) -> ExitLog {
+    pub(super) fn read_end(&self, node: &NodeName, component: &str) -> ExitLog {
         let path = log_path(&self.run_dir, node, component);
         ExitLog::from_file(&path, self.starts.get(&path).copied().unwrap_or(0)).unwrap_or_default()
     }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use trialnet_model::fault::link::LinkShape;
-use trialnet_secrets::Secrets;
 use trialnet_model::{Ms, NodeName, StopLimits};
+use trialnet_secrets::Secrets;
 
 use crate::net::proxy::{LinkDef, LinkRateLimit};
 use crate::supervise::protocol::{NodeDef, SupervisorRequest};

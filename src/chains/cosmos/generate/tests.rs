@@ -100,9 +100,9 @@ fn a_recorded_message_fits_a_run_with_other_keys_at_another_time() {
 fn the_accounts_of_other_steps_are_foreign() {
     let mut plan = plan("cosmos-sdk", 1, 0);
     let tx = |id: &str| Tx {
-        id: id.to_owned(),
+        id: id.into(),
         body: TxBody::Raw(String::new()),
-        node: "validator-0".to_owned(),
+        node: "validator-0".into(),
         fails: None,
         from: None,
     };

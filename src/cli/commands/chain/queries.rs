@@ -119,7 +119,7 @@ impl<'a> QueryWatcher<'a> {
                 }
             }
             Record::SecondaryQueryFailed { node, query, detail } if !self.is_conclusive => {
-                (self.secondary_errors.entry(query.clone()).or_default()).insert(node.clone(), detail.clone());
+                (self.secondary_errors.entry(query.clone()).or_default()).insert(node.to_string(), detail.clone());
             }
             Record::InvalidResponse { node, query, detail } => {
                 (self.results.entry(*query)).or_insert_with(|| Outcome::Fails(format!("{node}: {detail}")));

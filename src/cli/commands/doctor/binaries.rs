@@ -1,9 +1,9 @@
 //! The checks that chain binaries or their images are available.
 
 use itertools::Itertools;
-use trialnet_host::downloads;
 use trialnet_chains::{Registry, chain_by_name};
 use trialnet_host::binary::find_program;
+use trialnet_host::downloads;
 use trialnet_kubernetes::image::{Platform, is_foreign, is_script};
 use trialnet_model::definition::spec::Program;
 use trialnet_model::{BackendKind, Plan, Provider};
@@ -60,7 +60,11 @@ fn check_program(name: &str, program: &Program, backend: BackendKind, runs_host_
     else {
         return None;
     };
-    if runs_host_binaries && download.as_ref().is_some_and(|download| !downloads::is_cached(download)) {
+    if runs_host_binaries
+        && download
+            .as_ref()
+            .is_some_and(|download| !downloads::is_cached(download))
+    {
         return None;
     }
     let arch = Platform::assume(Provider::Kind).arch;

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use trialnet_secrets as secrets;
 use trialnet_model::record::Event;
 use trialnet_model::sync::lock;
 use trialnet_model::verdict::Verdict;
@@ -15,6 +14,7 @@ use trialnet_run::detached::{DEFAULT_LIFETIME, Detached, Detachment};
 use trialnet_run::scheduler::Slot;
 use trialnet_run::{Mode, RunOptions, RunOutcome, detached};
 use trialnet_scenario::{LoadedScenario, with_origin, with_seed};
+use trialnet_secrets as secrets;
 use trialnet_tasks as tasks;
 
 use super::{Hold, RunArgs, at_first_event, checksums, print_leftovers, publish_dir};

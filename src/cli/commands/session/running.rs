@@ -4,10 +4,10 @@ use trialnet_control::api::{Stage, Status};
 use trialnet_control::{RunHandle, is_in_current_project};
 use trialnet_host::registry;
 use trialnet_kubernetes::provider;
-use trialnet_secrets as secrets;
 use trialnet_report::stored_run::StoredRun;
 use trialnet_scenario::LoadedScenario;
 use trialnet_scenario::document::{Document, network_path};
+use trialnet_secrets as secrets;
 
 use super::{UpArgs, state};
 use crate::error::Result;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use trialnet_chain::SENDERS;
+use trialnet_model::StepId;
 use trialnet_model::record::Record;
 use trialnet_model::record::load::{BlockResults, Latencies};
 use trialnet_model::sync::lock;
@@ -111,7 +112,7 @@ impl Uncommitted {
 }
 
 /// Starts recording, for each new block, the transactions that the load `id` adds to the returned set.
-pub(super) async fn start_counting_commits(network: &Arc<Network>, id: &str) -> Arc<Uncommitted> {
+pub(super) async fn start_counting_commits(network: &Arc<Network>, id: &StepId) -> Arc<Uncommitted> {
     let uncommitted = Arc::new(Uncommitted {
         due: Some(HashMap::new()).into(),
         requests: (0..SENDERS).map(|_| tokio::sync::Mutex::default()).collect(),
@@ -133,7 +134,7 @@ pub(super) async fn start_counting_commits(network: &Arc<Network>, id: &str) -> 
     uncommitted
 }
 
-async fn count_commits(network: Arc<Network>, id: String, uncommitted: Arc<Uncommitted>, mut reader: TxReader) {
+async fn count_commits(network: Arc<Network>, id: StepId, uncommitted: Arc<Uncommitted>, mut reader: TxReader) {
     let mut results = BlockResults::default();
     'reading: while let Some(NewBlocks { heights, committed }) = reader.follower.next().await {
         for height in heights.clone() {

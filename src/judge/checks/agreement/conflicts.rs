@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::Header;
-use trialnet_model::{Invariant, Ms};
+use trialnet_model::{Invariant, Ms, StepId};
 
 use crate::check::CheckId;
 use crate::checks::agreement::facts::{Facts, Kind};
@@ -36,7 +36,7 @@ struct ParentMismatch {
     below: String,
     parent: String,
     since: Ms,
-    faults: Vec<String>,
+    faults: Vec<StepId>,
 }
 
 /// The broken parent links, and which findings have been announced.

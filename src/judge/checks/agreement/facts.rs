@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::Invariant;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::tx::TxResult;
 use trialnet_model::record::{Header, Query};
+use trialnet_model::{Invariant, StepId};
 
 use crate::check::CheckId;
 use crate::checks::agreement::conflicts::Disputes;
@@ -153,7 +153,7 @@ impl Facts {
     }
 
     /// Adds the final result that `node` has reported for a transaction of the step `id`.
-    pub(super) fn add_tx(&mut self, view: &View, node: NodeId, id: &str, tx: &TxResult, ledger: &mut Ledger) {
+    pub(super) fn add_tx(&mut self, view: &View, node: NodeId, id: &StepId, tx: &TxResult, ledger: &mut Ledger) {
         let name = format!("transaction {} of \"{id}\"", trialnet_model::abbreviate(&tx.hash));
         let fact = Fact {
             kind: Kind::Transaction,

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeBounds;
 
-use trialnet_model::Ms;
 use trialnet_model::record::Header;
+use trialnet_model::{Ms, StepId};
 
 use crate::view::nodes::NodeId;
 
@@ -93,7 +93,7 @@ impl Group {
 pub(crate) struct Conflict {
     pub(crate) since: Ms,
     /// The IDs of the faults that were active when the conflict arose; `None` until the judge has filled them in.
-    pub(crate) faults: Option<Vec<String>>,
+    pub(crate) faults: Option<Vec<StepId>>,
     /// The nodes grouped by the hash that they reported, in order of first observation.
     pub(crate) groups: Vec<Group>,
     /// By node: the index in `groups` of the hash that it reported last.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use trialnet_model::StepId;
+
 use crate::view::View;
 
 /// How many transactions on each side of a height stand for its time. They are not counted in blocks, because few of
@@ -17,13 +19,13 @@ const MAX_USUAL_BLOCKS: u64 = 10;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Waits {
     /// By the ID of the load, and then by the quorum height at the acceptance.
-    by_load: BTreeMap<String, BTreeMap<u64, Vec<u64>>>,
+    by_load: BTreeMap<StepId, BTreeMap<u64, Vec<u64>>>,
     shortest: Option<u64>,
 }
 
 impl Waits {
     /// Adds a transaction of the load `id` that was accepted at `accepted_height`, and is in the block at `height`.
-    pub(super) fn add(&mut self, view: &View, id: &str, accepted_height: u64, height: u64) {
+    pub(super) fn add(&mut self, view: &View, id: &StepId, accepted_height: u64, height: u64) {
         // If the observed height has jumped, the skipped blocks may have existed before the transaction did.
         let wait = height.saturating_sub(view.chain.quorum_height_after(accepted_height));
         let of_load = self.by_load.entry(id.to_owned()).or_default();
@@ -33,7 +35,7 @@ impl Waits {
 
     /// Whether at least a quarter of the transactions of the load `id` that were accepted around `height` have waited
     /// longer than usual. A single slow block delays fewer.
-    pub(super) fn show_queue_at(&self, id: &str, height: u64) -> bool {
+    pub(super) fn show_queue_at(&self, id: &StepId, height: u64) -> bool {
         let (Some(of_load), Some(shortest)) = (self.by_load.get(id), self.shortest) else {
             return false;
         };

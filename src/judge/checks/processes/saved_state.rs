@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use trialnet_model::Network;
 use trialnet_logs::crash::is_crash_line;
+use trialnet_model::Network;
 use trialnet_model::record::{NodeEvent, Record};
 
 use crate::view::View;

@@ -3,7 +3,7 @@
 use trialnet_model::codes::{Dependency, FindingCode, InfraCode};
 use trialnet_model::record::{StepState, UpgradeState};
 use trialnet_model::verdict::Class;
-use trialnet_model::{Action, Ms};
+use trialnet_model::{Action, Ms, StepId};
 
 use crate::check::CheckId;
 use crate::checks::processes::is_caused_by_saved_state;
@@ -93,7 +93,7 @@ pub(super) fn step_failure(
 
 pub(super) fn upgrade_failure(
     view: &View,
-    id: &str,
+    id: &StepId,
     node: &str,
     rollback: bool,
     state: &UpgradeState,

@@ -18,7 +18,7 @@ fn command(window: Window) -> Action {
         command: CommandLine::Text("probe".to_owned()),
         env: BTreeMap::new(),
         place: Place::Host { directory: ".".into() },
-        rpc_node: "validator-0".to_owned(),
+        rpc_node: "validator-0".into(),
         changes_data: false,
         operation: None,
         optional: false,

@@ -6,7 +6,7 @@ use super::*;
 fn a_step_states_its_condition_and_the_values_of_its_nodes() {
     let validators = Condition::Validators {
         count: Some(Bounds::exactly(4)),
-        powers: [("validator-1".to_owned(), 10)].into(),
+        powers: [("validator-1".into(), 10)].into(),
     };
     for (condition, nodes, title, observed) in [
         (
@@ -35,7 +35,7 @@ fn a_step_states_its_condition_and_the_values_of_its_nodes() {
             "validator-1: unknown",
         ),
         (
-            Condition::Halt { of: "k".to_owned() },
+            Condition::Halt { of: "k".into() },
             None,
             "no new blocks during \"k\"",
             "the effect of \"k\" is not verified yet",
@@ -62,7 +62,7 @@ fn balances_name_the_supply_only_if_they_differ_from_it() {
         };
         sim.push(Record::Balances {
             step,
-            node: "validator-0".to_owned(),
+            node: "validator-0".into(),
             height: 2,
             result,
         });

@@ -8,10 +8,10 @@ use super::*;
 fn run_halt(grows: bool, state: Option<FaultState>) -> (StepOutcome, Report) {
     let mut plan = plan(4);
     let split = plan.with_split("split", &[&[0, 1], &[2, 3]]);
-    let halt = plan.with_expect(Condition::Halt { of: "split".to_owned() }, None, Window::For(Ms(3000)));
+    let halt = plan.with_expect(Condition::Halt { of: "split".into() }, None, Window::For(Ms(3000)));
     let heal = plan.with_heal("split");
     let recovery = plan.with_expect(
-        Condition::Recovery { of: "split".to_owned() },
+        Condition::Recovery { of: "split".into() },
         None,
         Window::Within(Ms(5000)),
     );
@@ -54,16 +54,16 @@ fn a_node_that_was_dropped_recovers() {
         let alone = plan.with_fault("alone", isolate, &[3], FaultDuration::UntilHealed);
         let dead = plan.with_fault("dead", sample::KILL, &[3], FaultDuration::For(Ms(1000)));
         let of = "dead".to_owned();
-        let recovery = plan.with_expect(Condition::Recovery { of }, None, Window::Within(Ms(4000)));
+        let recovery = plan.with_expect(Condition::Recovery { of: of.into() }, None, Window::Within(Ms(4000)));
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(alone);
         sim.kill(dead, 3);
         if dropped {
             sim.push(Record::Fault {
-                id: "alone".to_owned(),
+                id: "alone".into(),
                 state: FaultState::Dropped,
-                targets: vec!["validator-3".to_owned()],
+                targets: vec!["validator-3".into()],
                 detail: "another pod".to_owned(),
                 evidence: Vec::new(),
             });
@@ -93,7 +93,7 @@ fn a_halt_of_all_nodes_is_shown_by_their_process_states() {
     ] {
         let mut plan = plan(4);
         let all = plan.with_fault("all", kind, &[0, 1, 2, 3], duration);
-        let halt = plan.with_expect(Condition::Halt { of: "all".to_owned() }, None, Window::For(Ms(3000)));
+        let halt = plan.with_expect(Condition::Halt { of: "all".into() }, None, Window::For(Ms(3000)));
         let mut sim = Sim::up(&plan);
         sim.run(1000);
         sim.inject(all);
@@ -112,7 +112,7 @@ fn growth_without_a_quorum_is_a_violation() {
     let finding = assert_only_finding(&report, "safety/grew-without-quorum", Class::SafetyViolated, Some(0));
     assert_eq!(
         (finding.step, finding.faults.as_slice()),
-        (Some(1), &["split".to_owned()][..])
+        (Some(1), &["split".into()][..])
     );
     assert!(finding.height.is_some());
 }
@@ -132,7 +132,7 @@ fn a_halt_under_a_fault_without_effect_is_inconclusive() {
 fn a_halt_where_a_quorum_is_left_is_a_wrong_expectation() {
     let mut plan = plan(4);
     let split = plan.with_split("split", &[&[0, 1, 2], &[3]]);
-    let halt = plan.with_expect(Condition::Halt { of: "split".to_owned() }, None, Window::For(Ms(2000)));
+    let halt = plan.with_expect(Condition::Halt { of: "split".into() }, None, Window::For(Ms(2000)));
     let mut sim = Sim::up(&plan);
     sim.run(1000);
     sim.inject(split);
@@ -146,7 +146,7 @@ fn a_halt_where_a_quorum_is_left_is_a_wrong_expectation() {
 fn a_fault_that_ends_too_early_leaves_a_halt_undecided() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::PAUSE, &[2, 3], FaultDuration::For(Ms(2000)));
-    let halt = plan.with_expect(Condition::Halt { of: "k".to_owned() }, None, Window::For(Ms(4000)));
+    let halt = plan.with_expect(Condition::Halt { of: "k".into() }, None, Window::For(Ms(4000)));
     let mut sim = Sim::up(&plan);
     sim.inject(kill);
     sim.live = false;
@@ -161,11 +161,7 @@ fn recovery_needs_all_targets_to_catch_up() {
     for (returns, within) in [(true, 4000), (false, 4000)] {
         let mut plan = plan(4);
         let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms(2000)));
-        let recovery = plan.with_expect(
-            Condition::Recovery { of: "k".to_owned() },
-            None,
-            Window::Within(Ms(within)),
-        );
+        let recovery = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(within)));
         let mut sim = Sim::up(&plan);
         sim.kill(kill, 0);
         sim.run(2000);
@@ -190,11 +186,7 @@ fn recovery_needs_all_targets_to_catch_up() {
 fn recovery_times_out_if_nothing_reverts_the_fault() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
-    let recovery = plan.with_expect(
-        Condition::Recovery { of: "k".to_owned() },
-        None,
-        Window::Within(Ms(2000)),
-    );
+    let recovery = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(2000)));
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
     let outcome = sim.expect(recovery, 2200);
@@ -207,11 +199,7 @@ fn recovery_of_a_timed_fault_counts_from_its_end() {
     let mut plan = plan(4);
     let isolate = sample::ISOLATE;
     let cut = plan.with_fault("c", isolate, &[0], FaultDuration::For(Ms(4000)));
-    let recovery = plan.with_expect(
-        Condition::Recovery { of: "c".to_owned() },
-        None,
-        Window::Within(Ms(2000)),
-    );
+    let recovery = plan.with_expect(Condition::Recovery { of: "c".into() }, None, Window::Within(Ms(2000)));
     let mut sim = Sim::up(&plan);
     sim.inject(cut);
     sim.mode[0] = Mode::Stalled;
@@ -263,11 +251,7 @@ fn results_after_a_failed_revert_are_inconclusive() {
     let mut plan = plan(4);
     let cut = plan.with_fault("c", sample::ISOLATE, &[0], FaultDuration::UntilHealed);
     let heal = plan.with_heal("c");
-    let recovery = plan.with_expect(
-        Condition::Recovery { of: "c".to_owned() },
-        None,
-        Window::Within(Ms(2000)),
-    );
+    let recovery = plan.with_expect(Condition::Recovery { of: "c".into() }, None, Window::Within(Ms(2000)));
     let mut sim = Sim::up(&plan);
     sim.inject(cut);
     sim.mode[0] = Mode::Stalled;
@@ -289,25 +273,29 @@ fn a_validator_that_does_not_run_halts_the_chain() {
     let grow = plan.step(
         Some("grow"),
         Action::Membership(Membership {
-            id: "grow".to_owned(),
+            id: "grow".into(),
             by: ChangeMethod::Request,
             changes: vec![PowerChange {
-                validator: "validator-4".to_owned(),
+                validator: "validator-4".into(),
                 power: 30,
             }],
             through: names(&[0]),
             within: Ms::secs(10),
         }),
     );
-    let halt = plan.with_expect(Condition::Halt { of: "grow".to_owned() }, None, Window::For(Ms(2000)));
+    let halt = plan.with_expect(Condition::Halt { of: "grow".into() }, None, Window::For(Ms(2000)));
     for halts in [true, false] {
         let mut sim = Sim::up(&plan);
         sim.began(grow);
         assert_eq!(sim.judge.view().power_applied_at("validator-4", 30), None);
         for node in names(&[0, 1, 2, 3]) {
-            let powers = names(&[0, 1, 2, 3, 4]).into_iter().zip([10, 10, 10, 10, 30]).collect();
+            let powers = names(&[0, 1, 2, 3, 4])
+                .into_iter()
+                .map(String::from)
+                .zip([10, 10, 10, 10, 30])
+                .collect();
             sim.push(Record::Validators {
-                node,
+                node: node,
                 sent: Ms(sim.at),
                 height: 4,
                 powers,
@@ -315,8 +303,8 @@ fn a_validator_that_does_not_run_halts_the_chain() {
         }
         assert_eq!(sim.judge.view().power_applied_at("validator-4", 30), Some(4));
         sim.push(Record::Membership {
-            id: "grow".to_owned(),
-            node: "validator-4".to_owned(),
+            id: "grow".into(),
+            node: "validator-4".into(),
             power: 30,
             state: MembershipState::InForce { height: 4 },
         });
@@ -352,12 +340,12 @@ fn a_plan_halts_the_chain_at_its_height() {
         &[0, 1, 2, 3],
         FaultDuration::UntilHealed,
     );
-    let halt = plan.with_expect(Condition::Halt { of: "v2".to_owned() }, None, Window::For(Ms(2000)));
+    let halt = plan.with_expect(Condition::Halt { of: "v2".into() }, None, Window::For(Ms(2000)));
     for remains_halted in [true, false] {
         let mut sim = Sim::up(&plan);
         sim.began(stop);
         sim.push(Record::Proposal {
-            id: "v2".to_owned(),
+            id: "v2".into(),
             plan: "v2".to_owned(),
             height: 12,
             state: ProposalState::Passed,
@@ -404,11 +392,7 @@ fn a_plan_halts_the_chain_at_its_height() {
 fn kill_and_recover_plan() -> (Plan, usize, usize) {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms(1000)));
-    let recovery = plan.with_expect(
-        Condition::Recovery { of: "k".to_owned() },
-        None,
-        Window::Within(Ms(2000)),
-    );
+    let recovery = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(2000)));
     (plan, kill, recovery)
 }
 
@@ -463,11 +447,7 @@ fn recovery_waits_while_a_step_ends_the_fault() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[0], FaultDuration::UntilHealed);
     let heal = plan.with_heal("k");
-    let recovery = plan.with_expect(
-        Condition::Recovery { of: "k".to_owned() },
-        None,
-        Window::Within(Ms(2000)),
-    );
+    let recovery = plan.with_expect(Condition::Recovery { of: "k".into() }, None, Window::Within(Ms(2000)));
     let mut sim = Sim::up(&plan);
     sim.kill(kill, 0);
     sim.began(recovery);

@@ -3,7 +3,7 @@
 use super::*;
 
 fn plan_recovering_within(timeout: u64) -> Plan {
-    let recovery = Condition::Recovery { of: "k".to_owned() };
+    let recovery = Condition::Recovery { of: "k".into() };
     let mut plan = plan_expecting(recovery, None, Window::Within(Ms(timeout)));
     plan.with_fault("k", sample::KILL, &[0], FaultDuration::For(Ms(200)));
     plan

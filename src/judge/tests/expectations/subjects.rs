@@ -81,7 +81,7 @@ fn never_tolerates_a_silent_node_only_while_a_fault_keeps_it_down() {
 fn a_peer_count_is_out_of_date_after_a_failed_request() {
     let peers = |sim: &mut Sim, i| {
         sim.push(Record::Peers {
-            node: names(&[i]).concat(),
+            node: names(&[i]).concat().into(),
             sent: Ms(sim.at),
             count: 3,
             names: Vec::new(),

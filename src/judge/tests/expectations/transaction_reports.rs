@@ -3,22 +3,35 @@
 use super::*;
 
 fn plan_expecting_tx(nodes: Option<&[usize]>) -> Plan {
-    plan_expecting(Condition::Tx { of: "t".to_owned() }, nodes, WITHIN_A_SECOND)
+    plan_expecting(Condition::Tx { of: "t".into() }, nodes, WITHIN_A_SECOND)
 }
 
 fn record(sim: &mut Sim, event: TxEvent) {
     let id = "t".to_owned();
-    sim.push(Record::Tx { id, event });
+    sim.push(Record::Tx { id: id.into(), event });
 }
 
 fn accept(sim: &mut Sim) {
     let (node, hash) = ("validator-0".to_owned(), "AB".to_owned());
-    record(sim, TxEvent::Accepted { node, hash });
+    record(
+        sim,
+        TxEvent::Accepted {
+            node: node.into(),
+            hash,
+        },
+    );
 }
 
 fn commit(sim: &mut Sim, i: usize) {
     let (node, height, code) = (format!("validator-{i}"), 2, 0);
-    record(sim, TxEvent::Committed { node, height, code });
+    record(
+        sim,
+        TxEvent::Committed {
+            node: node.into(),
+            height,
+            code,
+        },
+    );
 }
 
 #[test]
@@ -30,10 +43,13 @@ fn a_restarted_node_must_confirm_its_commit() {
     sim.began(0);
     let unconfirmed = "validator-1: committed earlier, unconfirmed since the node restarted";
     assert_eq!(first_outcome(&sim), ("pending", unconfirmed.into()));
-    assert_eq!(sim.judge.view().stale_tx("t", "validator-1").as_deref(), Some("AB"));
+    assert_eq!(
+        sim.judge.view().stale_tx(&"t".into(), "validator-1").as_deref(),
+        Some("AB")
+    );
     commit(&mut sim, 1);
     assert_eq!(first_outcome(&sim), ("met", "validator-1: height 2".into()));
-    assert_eq!(sim.judge.view().stale_tx("t", "validator-1"), None);
+    assert_eq!(sim.judge.view().stale_tx(&"t".into(), "validator-1"), None);
 }
 
 #[test]
@@ -43,7 +59,13 @@ fn a_failed_lookup_does_not_prove_that_a_transaction_is_missing() {
         accept(&mut sim);
         for error in [Some("busy"), last] {
             let (node, error) = ("validator-1".to_owned(), error.map(str::to_owned));
-            record(&mut sim, TxEvent::Lookup { node, error });
+            record(
+                &mut sim,
+                TxEvent::Lookup {
+                    node: node.into(),
+                    error,
+                },
+            );
         }
         sim.run(1200);
         assert_eq!(first_outcome(&sim).0, expected);

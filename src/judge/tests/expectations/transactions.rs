@@ -8,15 +8,15 @@ use super::*;
 fn a_transaction_is_committed_once_and_everywhere() {
     let commit = |sim: &mut Sim, i: usize, height, code| {
         sim.push(Record::Tx {
-            id: "t".to_owned(),
+            id: "t".into(),
             event: TxEvent::Committed {
-                node: format!("validator-{i}"),
+                node: format!("validator-{i}").into(),
                 height,
                 code,
             },
         });
     };
-    let plan = plan_expecting(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
+    let plan = plan_expecting(Condition::Tx { of: "t".into() }, None, Window::Within(Ms(1000)));
     let (outcome, report) = run_expectation(&plan, 1000, |sim| (0..4).for_each(|i| commit(sim, i, 3, 0)));
     assert_matches!(outcome, StepOutcome::Met(_));
     assert_passed(&report);
@@ -29,9 +29,9 @@ fn a_transaction_is_committed_once_and_everywhere() {
     assert_matches!(outcome, StepOutcome::Failed(_));
     let (outcome, report) = run_expectation(&plan, 200, |sim| {
         sim.push(Record::Tx {
-            id: "t".to_owned(),
+            id: "t".into(),
             event: TxEvent::Refused {
-                node: "validator-0".to_owned(),
+                node: "validator-0".into(),
                 reason: "code 2".to_owned(),
             },
         });
@@ -42,7 +42,7 @@ fn a_transaction_is_committed_once_and_everywhere() {
     let (_, report) = run_expectation(&plan, 200, |sim| {
         let reason = "at height 3 with code 5: insufficient funds".to_owned();
         let (id, event) = ("t".to_owned(), TxEvent::Failed { reason });
-        sim.push(Record::Tx { id, event });
+        sim.push(Record::Tx { id: id.into(), event });
         commit(sim, 1, 3, 5);
     });
     assert!(report.findings[0].observed.contains("insufficient funds"));
@@ -56,7 +56,7 @@ fn balances_add_up_on_every_node() {
         }
         sim.push(Record::Balances {
             step: 0,
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             height: 2,
             result: balances,
         });
@@ -116,7 +116,7 @@ fn a_load_of_which_nothing_was_accepted_is_a_failure() {
         for (sent, accepted) in [(20, 0), (61, accepted)] {
             sim.run(1000);
             sim.push(Record::Load {
-                id: "l".to_owned(),
+                id: "l".into(),
                 counts: trialnet_model::record::load::LoadCounts {
                     sent,
                     accepted,
@@ -128,7 +128,7 @@ fn a_load_of_which_nothing_was_accepted_is_a_failure() {
         sim.ended(load);
         if accepted > 0 {
             sim.push(Record::Committed {
-                id: "l".to_owned(),
+                id: "l".into(),
                 after: Ms(5),
             });
         }
@@ -153,7 +153,7 @@ fn a_load_reports_commit_latencies() {
     sim.began(load);
     sim.run(1000);
     sim.push(Record::Load {
-        id: "l".to_owned(),
+        id: "l".into(),
         counts: trialnet_model::record::load::LoadCounts {
             sent: 100,
             accepted: 100,
@@ -165,8 +165,8 @@ fn a_load_reports_commit_latencies() {
     // The last commits are observed after the load has ended.
     for after in (1..=100).rev() {
         let (id, after) = ("l".to_owned(), Ms(after * 10));
-        sim.push(Record::Followed { id: id.clone() });
-        sim.push(Record::Committed { id, after });
+        sim.push(Record::Followed { id: id.clone().into() });
+        sim.push(Record::Committed { id: id.into(), after });
     }
     let report = sim.finish();
     assert_passed(&report);
@@ -186,9 +186,9 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
         let mut sim = Sim::up(&plan);
         sim.began(load);
         sim.run(1000);
-        (0..3).for_each(|_| sim.push(Record::Followed { id: id() }));
+        (0..3).for_each(|_| sim.push(Record::Followed { id: id().into() }));
         sim.push(Record::Load {
-            id: id(),
+            id: id().into(),
             counts: trialnet_model::record::load::LoadCounts {
                 sent: 20,
                 accepted: 20,
@@ -198,7 +198,10 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
         });
         sim.ended(load);
         if committed {
-            sim.push(Record::Committed { id: id(), after: Ms(5) });
+            sim.push(Record::Committed {
+                id: id().into(),
+                after: Ms(5),
+            });
         }
         let report = sim.finish();
         if committed {
@@ -221,14 +224,11 @@ fn a_load_of_which_nothing_was_committed_is_a_failure() {
 fn a_commit_reported_before_a_restart_does_not_count() {
     let mut plan = plan(4);
     let kill = plan.with_fault("k", sample::KILL, &[1], FaultDuration::UntilHealed);
-    let step = plan.with_expect(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
-    let tx = |event| Record::Tx {
-        id: "t".to_owned(),
-        event,
-    };
+    let step = plan.with_expect(Condition::Tx { of: "t".into() }, None, Window::Within(Ms(1000)));
+    let tx = |event| Record::Tx { id: "t".into(), event };
     let commit = |i: usize| {
         tx(TxEvent::Committed {
-            node: format!("validator-{i}"),
+            node: format!("validator-{i}").into(),
             height: 1,
             code: 0,
         })
@@ -236,13 +236,19 @@ fn a_commit_reported_before_a_restart_does_not_count() {
     for again in [false, true] {
         let mut sim = Sim::up(&plan);
         let (node, hash) = ("validator-0".to_owned(), "AB".to_owned());
-        sim.push(tx(TxEvent::Accepted { node, hash }));
+        sim.push(tx(TxEvent::Accepted {
+            node: node.into(),
+            hash,
+        }));
         (0..4).for_each(|i| sim.push(commit(i)));
         sim.kill(kill, 1);
         sim.restart("k", 1);
         sim.run(1000);
-        assert_eq!(sim.judge.view().stale_tx("t", "validator-0"), None);
-        assert_eq!(sim.judge.view().stale_tx("t", "validator-1").as_deref(), Some("AB"));
+        assert_eq!(sim.judge.view().stale_tx(&"t".into(), "validator-0"), None);
+        assert_eq!(
+            sim.judge.view().stale_tx(&"t".into(), "validator-1").as_deref(),
+            Some("AB")
+        );
         if again {
             sim.push(commit(1));
         }
@@ -274,7 +280,7 @@ fn a_load_that_was_not_sent_is_no_evidence() {
         sim.began(load);
         sim.run(2000);
         sim.push(Record::Load {
-            id: "l".to_owned(),
+            id: "l".into(),
             counts: trialnet_model::record::load::LoadCounts {
                 sent,
                 accepted: sent,
@@ -284,7 +290,7 @@ fn a_load_that_was_not_sent_is_no_evidence() {
         });
         sim.ended(load);
         sim.push(Record::Committed {
-            id: "l".to_owned(),
+            id: "l".into(),
             after: Ms(5),
         });
         if killed {
@@ -335,14 +341,24 @@ fn a_state_synced_node_need_not_have_earlier_transactions() {
             }
             kill
         });
-        let step = plan.with_expect(Condition::Tx { of: "t".to_owned() }, None, Window::Within(Ms(1000)));
+        let step = plan.with_expect(Condition::Tx { of: "t".into() }, None, Window::Within(Ms(1000)));
         let mut sim = Sim::up(&plan);
         let (node, hash) = ("validator-0".to_owned(), "AB".to_owned());
         let (height, code) = (1, 0);
-        let commits = (names(&[0, 1, 2, 3]).into_iter()).map(|node| TxEvent::Committed { node, height, code });
-        for event in [TxEvent::Accepted { node, hash }].into_iter().chain(commits) {
+        let commits = (names(&[0, 1, 2, 3]).into_iter()).map(|node| TxEvent::Committed {
+            node: node,
+            height,
+            code,
+        });
+        for event in [TxEvent::Accepted {
+            node: node.into(),
+            hash,
+        }]
+        .into_iter()
+        .chain(commits)
+        {
             let id = "t".to_owned();
-            sim.push(Record::Tx { id, event });
+            sim.push(Record::Tx { id: id.into(), event });
         }
         if let Some(kill) = kill {
             sim.inject(kill);
@@ -370,13 +386,19 @@ fn a_load_fails_if_its_transactions_stop_succeeding() {
     for recovers in [false, true] {
         let mut sim = Sim::up(&plan);
         sim.began(load);
-        sim.push(Record::Committed { id: id(), after: Ms(5) });
+        sim.push(Record::Committed {
+            id: id().into(),
+            after: Ms(5),
+        });
         sim.run(1000);
         let reason = "at height 9 with code 5: send transactions are disabled".to_owned();
         let event = TxEvent::Failed { reason };
-        sim.push(Record::Tx { id: id(), event });
+        sim.push(Record::Tx { id: id().into(), event });
         if recovers {
-            sim.push(Record::Committed { id: id(), after: Ms(5) });
+            sim.push(Record::Committed {
+                id: id().into(),
+                after: Ms(5),
+            });
         }
         sim.ended(load);
         let report = sim.finish();

@@ -14,7 +14,7 @@ fn a_replaced_target_is_judged_after_the_recovery_timeout() {
     sim.mode[6] = Mode::Unreachable(RpcFailure::Timeout);
     sim.run(1200);
     sim.push(Record::Fault {
-        id: "f".to_owned(),
+        id: "f".into(),
         state: FaultState::Dropped,
         targets: names(&[6]),
         detail: "another pod".to_owned(),
@@ -27,7 +27,7 @@ fn a_replaced_target_is_judged_after_the_recovery_timeout() {
     assert_eq!(sim.summaries(), [("liveness/hang", Some("validator-6"), Some(5), 6800)]);
     let report = sim.report();
     assert_eq!(report.faults[0].targets, names(&[5, 6]));
-    assert_eq!(report.faults[0].dropped, [("validator-6".to_owned(), 1800)].into());
+    assert_eq!(report.faults[0].dropped, [("validator-6".into(), 1800)].into());
 }
 
 /// A reverted fault excuses lag for the timeout of its `recovery` expectation, or else for `timeouts.settle`.
@@ -37,11 +37,7 @@ fn a_fault_uses_the_timeout_of_its_own_recovery_expectation() {
         let mut plan = plan(4);
         let step = plan.with_fault("f", sample::PAUSE, &[1], FaultDuration::For(Ms(2000)));
         plan.with_fault("other", sample::PAUSE, &[1], FaultDuration::For(Ms(2000)));
-        plan.with_expect(
-            Condition::Recovery { of: of.to_owned() },
-            None,
-            Window::Within(Ms(1000)),
-        );
+        plan.with_expect(Condition::Recovery { of: of.into() }, None, Window::Within(Ms(1000)));
         let mut sim = Sim::up(&plan);
         sim.inject(step);
         sim.mode[1] = Mode::Stalled;
@@ -171,11 +167,7 @@ fn a_recovery_waits_for_a_pending_revert() {
         let mut plan = plan(4);
         plan.backend = backend;
         let step = plan.with_fault("f", kind.clone(), &[1], duration);
-        let back = plan.with_expect(
-            Condition::Recovery { of: "f".to_owned() },
-            None,
-            Window::Within(Ms(2000)),
-        );
+        let back = plan.with_expect(Condition::Recovery { of: "f".into() }, None, Window::Within(Ms(2000)));
         let mut sim = Sim::up(&plan);
         sim.inject(step);
         sim.mode[1] = Mode::Stalled;
@@ -200,11 +192,7 @@ fn a_recovery_waits_for_the_start_of_its_target() {
     ] {
         let mut plan = plan(4);
         let fault = plan.with_fault("f", kind.clone(), &[1], FaultDuration::UntilHealed);
-        let back = plan.with_expect(
-            Condition::Recovery { of: "f".to_owned() },
-            None,
-            Window::Within(Ms(2000)),
-        );
+        let back = plan.with_expect(Condition::Recovery { of: "f".into() }, None, Window::Within(Ms(2000)));
         let start = plan.step(None, Action::Start { nodes: names(&[node]) });
         let mut sim = Sim::up(&plan);
         sim.inject(fault);

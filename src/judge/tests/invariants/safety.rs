@@ -205,7 +205,7 @@ fn a_parent_hash_must_match_the_previous_block() {
         has_evidence: false,
     };
     sim.push(Record::Headers {
-        node: "validator-1".to_owned(),
+        node: "validator-1".into(),
         sent: Ms(sim.at),
         headers: vec![header],
     });
@@ -229,7 +229,7 @@ fn a_parent_mismatch_at_a_conflicting_height_is_not_reported() {
         has_evidence: false,
     };
     let headers_record = |node: &str, at, headers| Record::Headers {
-        node: node.to_owned(),
+        node: node.into(),
         sent: Ms(at),
         headers,
     };
@@ -351,18 +351,15 @@ fn growth_under_a_cut_that_had_no_effect_proves_nothing() {
 fn a_lost_transaction_is_a_violation() {
     use trialnet_model::record::TxEvent;
     let mut sim = Sim::up(&plan(4));
-    let tx = |event| Record::Tx {
-        id: "t".to_owned(),
-        event,
-    };
+    let tx = |event| Record::Tx { id: "t".into(), event };
     let node = || "validator-1".to_owned();
     sim.push(tx(TxEvent::Committed {
-        node: node(),
+        node: node().into(),
         height: 4,
         code: 0,
     }));
     sim.run(1000);
-    sim.push(tx(TxEvent::Lost { node: node() }));
+    sim.push(tx(TxEvent::Lost { node: node().into() }));
     let report = sim.finish();
     assert_eq!(
         assert_only_finding(&report, "safety/tx-lost", Class::SafetyViolated, Some(1)).height,

@@ -19,7 +19,7 @@ fn a_stall_is_attributed_to_a_fault_that_exceeded_its_scope() {
         sim.run(4000);
         if let Some(state) = state {
             sim.push(Record::Fault {
-                id: "cut".to_owned(),
+                id: "cut".into(),
                 state,
                 targets: names(&[1]),
                 detail: "links outside its scope are cut".to_owned(),
@@ -405,11 +405,7 @@ fn a_partition_does_not_excuse_the_side_with_the_quorum() {
 fn link_delay_extends_the_stall_limit() {
     for (latency, stalls) in [(100, true), (500, false)] {
         let mut plan = plan(4);
-        let kind = sample::delay(
-            vec![("validator-0".to_owned(), "validator-1".to_owned())],
-            Ms(latency),
-            Ms(0),
-        );
+        let kind = sample::delay(vec![("validator-0".into(), "validator-1".into())], Ms(latency), Ms(0));
         let slow = plan.with_fault("slow", kind, &[0, 1], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.inject(slow);

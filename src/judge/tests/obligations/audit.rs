@@ -20,7 +20,7 @@ fn settled_without_states(plan: &Plan, stalled: Option<usize>) -> Sim {
 fn prune_states(sim: &mut Sim, i: usize, below: u64) {
     sim.push(Record::Pruned {
         answer: PrunedAnswer::NotFound,
-        node: names(&[i]).concat(),
+        node: names(&[i]).concat().into(),
         query: Query::AppState,
         below,
     });
@@ -89,7 +89,7 @@ fn a_node_that_has_pruned_every_audited_height_still_needs_a_comparison() {
         .map(|request| (request.node, request.heights));
     assert_eq!(
         requests.into_iter().collect::<Vec<_>>(),
-        [("validator-2".to_owned(), vec![tip - 1])]
+        [("validator-2".into(), vec![tip - 1])]
     );
     let report = sim.tear_down();
     let finding = assert_only_finding(&report, "evidence/app-state", Class::Inconclusive, Some(2));
@@ -154,7 +154,7 @@ fn pruning_waives_unread_latest_headers_only_if_an_exit_has_interrupted_the_read
         let below = sim.tip;
         sim.push(Record::Pruned {
             answer: PrunedAnswer::Declared,
-            node: names(&[2]).concat(),
+            node: names(&[2]).remove(0),
             query: Query::Headers,
             below,
         });

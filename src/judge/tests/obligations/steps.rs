@@ -28,18 +28,15 @@ fn after_load(mut plan: Plan) -> Sim {
         accepted: 20,
         ..LoadCounts::default()
     };
-    sim.push(Record::Load {
-        id: "l".to_owned(),
-        counts,
-    });
+    sim.push(Record::Load { id: "l".into(), counts });
     sim.ended(load);
     sim
 }
 
 fn recheck(sim: &mut Sim, lost_at: Option<u64>, unanswered: u64) {
     sim.push(Record::CommitsRechecked {
-        id: "l".to_owned(),
-        node: names(&[2]).concat(),
+        id: "l".into(),
+        node: names(&[2]).concat().into(),
         confirmed: 0,
         lost: lost_at.map(|height| ("AB".to_owned(), height)).into_iter().collect(),
         pruned: 0,
@@ -112,7 +109,7 @@ fn the_check_of_an_expectation_names_its_step() {
 fn the_commits_of_a_load_are_judged_only_if_the_run_has_given_them_time() {
     let settling = || Record::Phase(Phase::Settling);
     let committed = Record::Committed {
-        id: "l".to_owned(),
+        id: "l".into(),
         after: Ms(5),
     };
     let stopped = Record::Stopped {
@@ -126,7 +123,7 @@ fn the_commits_of_a_load_are_judged_only_if_the_run_has_given_them_time() {
         (vec![settling(), infra_record("infra/rpc", None, "words")], Unchecked),
     ] {
         let mut sim = after_load(plan(1));
-        sim.push(Record::Followed { id: "l".to_owned() });
+        sim.push(Record::Followed { id: "l".into() });
         records.iter().for_each(|record| sim.push(record.clone()));
         assert_eq!(states(&sim.tear_down(), "load"), [(state, 0)], "{records:?}");
     }
@@ -145,22 +142,22 @@ fn a_failed_transaction_fails_its_own_step_unless_an_expectation_will_report_it(
         let id = || "t".to_owned();
         let mut plan = plan(1);
         let tx = Tx {
-            id: id(),
+            id: id().into(),
             body: TxBody::Raw("a=b".to_owned()),
-            node: names(&[0]).concat(),
+            node: names(&[0]).concat().into(),
             fails: None,
             from: None,
         };
         plan.step(Some("t"), Action::Tx(tx));
         if expects {
-            plan.with_expect(Condition::Tx { of: id() }, None, Window::Within(Ms(1000)));
+            plan.with_expect(Condition::Tx { of: id().into() }, None, Window::Within(Ms(1000)));
         }
         let mut sim = Sim::up(&plan);
         sim.began(0);
         let event = TxEvent::Failed {
             reason: "with code 5".to_owned(),
         };
-        sim.push(Record::Tx { id: id(), event });
+        sim.push(Record::Tx { id: id().into(), event });
         let expected: Vec<_> = (!expects)
             .then_some("ExpectationFailed expect/tx in step 0")
             .into_iter()
@@ -191,8 +188,8 @@ fn commits_that_a_node_has_pruned_are_listed_and_do_not_count_as_checked() {
     let mut sim = settled(&plan(4), 0);
     for (node, confirmed) in [(1, 1), (2, 0)] {
         sim.push(Record::CommitsRechecked {
-            id: "l".to_owned(),
-            node: names(&[node]).concat(),
+            id: "l".into(),
+            node: names(&[node]).concat().into(),
             confirmed,
             lost: Vec::new(),
             pruned: 2,

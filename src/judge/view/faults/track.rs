@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use trialnet_model::{Action, Fault, FaultDuration, Impact, Ms, Plan, Targets};
+use trialnet_model::{Action, Fault, FaultDuration, Impact, Ms, Plan, StepId, Targets};
 
 use crate::view::catch_up::CatchUp;
 use crate::view::faults::FaultId;
@@ -50,7 +50,7 @@ pub(crate) struct FaultTrack {
     /// The index of the step that injects the fault; `None` for a chaos fault.
     pub(super) step: Option<usize>,
     /// For a repetition of a repeated fault: the ID of the first injection.
-    pub(super) repeat_of: Option<String>,
+    pub(super) repeat_of: Option<StepId>,
     /// The target nodes. Empty for a fault on the leader until the leader is known.
     pub(super) targets: Arc<[NodeId]>,
     /// The other nodes that the fault has disconnected from the quorum, such as a validator whose sentries it kills.
@@ -275,8 +275,8 @@ impl FaultTrack {
     }
 
     /// Whether `id` is the ID of this fault or, for a repetition, the ID of its first injection.
-    pub(crate) fn matches_id(&self, id: &str) -> bool {
-        self.fault.id == id || self.repeat_of.as_deref() == Some(id)
+    pub(crate) fn matches_id(&self, id: &StepId) -> bool {
+        self.fault.id == *id || self.repeat_of.as_deref() == Some(id)
     }
 
     /// Returns the ID by which steps refer to the fault: for a repetition, that of the first injection.

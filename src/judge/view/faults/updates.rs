@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use trialnet_model::plan::topology::disconnected_nodes;
 use trialnet_model::record::{FaultState, Sample};
-use trialnet_model::{Action, Condition, Expect, Ms, NodeName, Plan, Step, Window};
+use trialnet_model::{Action, Condition, Expect, Ms, NodeName, Plan, Step, StepId, Window};
 
 use crate::view::catch_up::CatchUp;
 use crate::view::chain::Chain;
@@ -213,7 +213,7 @@ impl Faults {
     }
 
     /// Marks the upgrade batches with these fault IDs as begun, because their nodes have halted at the upgrade height.
-    pub(in crate::view) fn mark_started(&mut self, run: &Run, ids: &[String]) {
+    pub(in crate::view) fn mark_started(&mut self, run: &Run, ids: &[StepId]) {
         for id in ids {
             let Some(fault) = self.id_of(id) else { continue };
             self.tracks[fault.0].released.clear();

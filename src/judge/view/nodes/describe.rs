@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::Start;
 use trialnet_model::record::{Query, RpcFailure};
+use trialnet_model::{NodeName, Start};
 
 use crate::text::join_list;
 use crate::view::nodes::polls::describe_cause;
@@ -41,8 +41,8 @@ impl Nodes {
     /// in the same way are grouped, and invalid responses come first.
     pub(crate) fn startup_failures(&self, run: &Run) -> Option<String> {
         // The names of the nodes, by the detail of their failure.
-        let mut invalid: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        let mut unreachable: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        let mut invalid: BTreeMap<&str, Vec<NodeName>> = BTreeMap::new();
+        let mut unreachable: BTreeMap<&str, Vec<NodeName>> = BTreeMap::new();
         for (node, planned) in self.tracks.iter().zip(&run.plan().network.nodes) {
             if planned.start != Start::Auto {
                 continue;

@@ -1,8 +1,8 @@
 //! Tracks the starts and exits of the nodes' processes, and whether a step or a fault accounts for them.
 
+use trialnet_logs::crash;
 use trialnet_model::Action;
 use trialnet_model::record::NodeEvent;
-use trialnet_logs::crash;
 
 use crate::view::View;
 use crate::view::change::Change;

@@ -1,8 +1,8 @@
 //! Applies the progress of upgrades, and attributes the halts at upgrade heights to them.
 
-use trialnet_model::Action;
 use trialnet_model::plan::upgrade::Upgrade;
 use trialnet_model::record::UpgradeState;
+use trialnet_model::{Action, StepId};
 
 use crate::view::View;
 use crate::view::nodes::NodeId;
@@ -12,7 +12,7 @@ impl View {
     /// Processes the progress of a node's upgrade.
     pub(super) fn on_upgrade(
         &mut self,
-        id: &str,
+        id: &StepId,
         node: &str,
         (from, to): (&str, &str),
         rollback: bool,

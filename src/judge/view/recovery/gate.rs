@@ -1,6 +1,6 @@
 //! The health check (gate) that a batch of upgraded nodes must pass before the upgrade continues.
 
-use trialnet_model::NodeName;
+use trialnet_model::{NodeName, StepId};
 
 use crate::view::faults::track::FaultTrack;
 use crate::view::nodes::NodeId;
@@ -21,7 +21,7 @@ pub enum GateStatus {
 impl RecoveryStatus<'_> {
     /// Returns whether the upgrade batch with the fault ID `id` is healthy: its nodes have caught up, and the quorum
     /// height has reached `goal`.
-    pub(crate) fn gate_status(&self, id: &str, goal: u64) -> GateStatus {
+    pub(crate) fn gate_status(&self, id: &StepId, goal: u64) -> GateStatus {
         let Some(batch) = self.faults.find(id) else {
             return GateStatus::Waiting(None, format!("unknown upgrade batch \"{id}\""));
         };

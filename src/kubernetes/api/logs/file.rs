@@ -12,8 +12,8 @@ use futures::{AsyncBufRead, AsyncBufReadExt as _};
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::timeout;
 use trialnet_agent::supervise::protocol::CONTINUED;
-use trialnet_secrets::MaskedWriter;
 use trialnet_model::sync::lock;
+use trialnet_secrets::MaskedWriter;
 
 use super::append;
 use super::sync::{LogGap, Progress};

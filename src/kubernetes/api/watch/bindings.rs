@@ -98,7 +98,7 @@ impl PodBindings {
     }
 
     /// Returns the UID of a node's most recent pod.
-    pub(super) fn uid(&self, node: &str) -> Option<&str> {
+    pub(super) fn uid(&self, node: &NodeName) -> Option<&str> {
         self.get(node).map(|binding| binding.uid.as_str())
     }
 
@@ -159,8 +159,8 @@ impl PodBindings {
             .find(|binding| binding.uid == pod.uid || binding.previous_uids.contains(&pod.uid))
     }
 
-    pub(crate) fn get(&self, node: &str) -> Option<&PodBinding> {
-        self.0.iter().find(|binding| binding.node == node)
+    pub(crate) fn get(&self, node: &NodeName) -> Option<&PodBinding> {
+        self.0.iter().find(|binding| binding.node == *node)
     }
 }
 
@@ -223,7 +223,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn nodes(count: usize) -> Vec<NodeName> {
-        (0..count).map(|index| format!("validator-{index}")).collect()
+        (0..count).map(|index| format!("validator-{index}").into()).collect()
     }
 
     pub(crate) fn bound_uids(bindings: &PodBindings) -> Vec<(&str, &str)> {

@@ -75,7 +75,7 @@ impl NamespaceView {
     /// Returns the error that keeps a node's pod from being created or running. Do not call this while a fault keeps
     /// the node down, because its downtime would look like an error.
     #[must_use]
-    pub fn diagnose_node(&self, node: &str, now: Instant) -> Option<PodError> {
+    pub fn diagnose_node(&self, node: &NodeName, now: Instant) -> Option<PodError> {
         let set = self.scope.name(node);
         let (found, kind, name) = match self.pod_of(node) {
             Some(pod) => (self.diagnose_pod(pod, now)?, "pod", pod.name.as_str()),
@@ -265,7 +265,7 @@ fn diagnose_pod<'a>(
 
 /// Returns an error if the cluster refuses to create the pod of a node's StatefulSet `set`.
 fn creation_error<'a>(
-    node: &str,
+    node: &NodeName,
     set: &str,
     events: impl IntoIterator<Item = &'a Event>,
     now: Instant,

@@ -295,7 +295,7 @@ pub(crate) fn convert_pod(pod: v1::Pod, before: Option<&Pod>) -> Pod {
         name: metadata.name.unwrap_or_default(),
         namespace: metadata.namespace.unwrap_or_default(),
         uid,
-        node: labels.get(NODE).cloned(),
+        node: labels.get(NODE).cloned().map(NodeName::from),
         workload: owner
             .as_ref()
             .map(|owner| workload_name(&owner.kind, &owner.name, &labels)),

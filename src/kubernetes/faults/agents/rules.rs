@@ -11,7 +11,7 @@ use trialnet_model::error::{InfraCode, InfraError};
 use trialnet_model::fault::dns::DnsFault;
 use trialnet_model::fault::link::{LinkShape, PacketShape};
 use trialnet_model::fault::port::PortShape;
-use trialnet_model::{NodeName, PacketAnomaly, Stress};
+use trialnet_model::{NodeName, PacketAnomaly, StepId, Stress};
 
 use crate::api::watch::{self, NamespaceView};
 use crate::objects::observer;
@@ -54,7 +54,7 @@ pub(crate) struct DesiredState {
     /// The containers that were running when each node was paused. Containers that start later are not paused.
     pub(super) paused: BTreeMap<NodeName, Target>,
     /// The CPU stress of each node, as (IDs of the containers that were running at injection, stressors by fault ID).
-    pub(super) stressors: BTreeMap<NodeName, (Vec<String>, BTreeMap<String, Stress>)>,
+    pub(super) stressors: BTreeMap<NodeName, (Vec<String>, BTreeMap<StepId, Stress>)>,
 }
 
 impl DesiredState {
@@ -78,7 +78,7 @@ impl DesiredState {
         add_delays(view, services, &self.delayed, &mut rules)?;
         // The in-cluster observer's polls are trialnet's own.
         let except = view
-            .pod_of(observer::NAME)
+            .pod_of(&observer::NAME.into())
             .and_then(|pod| pod.ip.as_ref()?.parse().ok());
         for (&(ref node, port), &shape) in &self.ports {
             if let Some(&ip) = addresses(view, &[], node)?.first()
@@ -198,7 +198,7 @@ fn add_delays(
 ///
 /// `began` holds the IDs of the containers that were running at injection. A stressor that is set to end when its
 /// container restarts runs only in these containers.
-fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String, Stress>) -> Vec<CpuStressor> {
+fn container_stressors(container: &str, began: &[String], all: &BTreeMap<StepId, Stress>) -> Vec<CpuStressor> {
     let is_original = began.iter().any(|id| id == container);
     all.iter()
         .filter(|(_, stress)| is_original || !stress.drops)
@@ -214,7 +214,7 @@ fn container_stressors(container: &str, began: &[String], all: &BTreeMap<String,
 fn rules_of<'a>(
     rules: &'a mut BTreeMap<String, PlacedRules>,
     view: &NamespaceView,
-    node: &str,
+    node: &NodeName,
 ) -> Option<&'a mut Rules> {
     let pod = view.pod_of(node)?;
     let host = pod.host.clone()?;
@@ -223,7 +223,7 @@ fn rules_of<'a>(
 }
 
 /// Returns the running containers of a node, or only that of `component`. Fails if there are none.
-pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) -> Result<Target, InfraError> {
+pub(super) fn target(view: &NamespaceView, node: &NodeName, component: Option<&str>) -> Result<Target, InfraError> {
     let Some((pod, host)) = view.pod_of(node).and_then(|pod| Some((pod, pod.host.clone()?))) else {
         return Err(InfraError::new(InfraCode::Io, format!("{node} has no scheduled pod")).on_node(node));
     };
@@ -246,7 +246,7 @@ pub(super) fn target(view: &NamespaceView, node: &str, component: Option<&str>) 
 pub(super) fn addresses(
     view: &NamespaceView,
     services: &[ServiceAddress],
-    node: &str,
+    node: &NodeName,
 ) -> Result<Vec<Ipv4Addr>, InfraError> {
     let Some(pod) = view.pod_of(node) else {
         return Ok(Vec::new());
@@ -274,7 +274,7 @@ pub(super) fn addresses(
     Ok(addresses)
 }
 
-fn unsupported_address(node: &str, reason: &str) -> InfraError {
+fn unsupported_address(node: &NodeName, reason: &str) -> InfraError {
     let message = format!("packet faults need pods with their own IPv4 addresses, but {node} {reason}");
     InfraError::new(InfraCode::AgentUnsupported, message)
 }
@@ -294,7 +294,12 @@ mod tests {
         let pod = serde_json::from_value(serde_json::json!({ "status": status })).unwrap();
         let mut view = NamespaceView::default();
         view.pods.insert("a-0".into(), watch::convert_pod(pod, None));
-        assert!(addresses(&view, &[], "a").unwrap_err().message().contains("IPv6"));
+        assert!(
+            addresses(&view, &[], &"a".into())
+                .unwrap_err()
+                .message()
+                .contains("IPv6")
+        );
     }
 
     #[test]
@@ -304,11 +309,8 @@ mod tests {
             drops,
             ..Stress::default()
         };
-        let all = BTreeMap::from([
-            ("follows".to_owned(), stress(false)),
-            ("drops".to_owned(), stress(true)),
-        ]);
-        let faults = |container: &str| -> Vec<String> {
+        let all = BTreeMap::from([("follows".into(), stress(false)), ("drops".into(), stress(true))]);
+        let faults = |container: &str| -> Vec<StepId> {
             let busy = container_stressors(container, &["old".to_owned()], &all);
             assert!(busy.iter().all(|busy| busy.container == container && busy.cpu == 2));
             busy.into_iter().map(|busy| busy.fault).collect()
@@ -318,23 +320,20 @@ mod tests {
     }
 
     fn view() -> NamespaceView {
-        let pod = |node: &str, ip: Option<&str>, host: Option<&str>| watch::Pod {
+        let pod = |node: &NodeName, ip: Option<&str>, host: Option<&str>| watch::Pod {
             name: format!("{node}-0"),
             uid: format!("uid-{node}"),
             node: Some(node.to_owned()),
             host: host.map(str::to_owned),
             ip: ip.map(str::to_owned),
-            labels: BTreeMap::from([
-                ("name".to_owned(), node.to_owned()),
-                ("app".to_owned(), "node".to_owned()),
-            ]),
+            labels: BTreeMap::from([("name".to_owned(), node.to_string()), ("app".to_owned(), "node".into())]),
             ..watch::Pod::default()
         };
         let pods = [
-            pod("a", Some("10.0.0.1"), Some("m1")),
-            pod("b", Some("10.0.0.2"), Some("m2")),
-            pod("c", None, None),
-            pod("d", Some("fd00::1"), Some("m1")),
+            pod(&"a".into(), Some("10.0.0.1"), Some("m1")),
+            pod(&"b".into(), Some("10.0.0.2"), Some("m2")),
+            pod(&"c".into(), None, None),
+            pod(&"d".into(), Some("fd00::1"), Some("m1")),
         ];
         NamespaceView {
             pods: pods.map(|pod| (pod.name.clone(), pod)).into(),
@@ -345,8 +344,8 @@ mod tests {
     fn shape(from: &str, to: &str, loss: f64) -> PacketShape {
         PacketShape {
             anomalies: [].into(),
-            from: from.to_owned(),
-            to: to.to_owned(),
+            from: from.into(),
+            to: to.into(),
             loss,
             rate: None,
         }
@@ -439,10 +438,10 @@ mod tests {
             pod: "uid-a".to_owned(),
             containers: vec![("core".to_owned(), "core".to_owned())],
         };
-        assert_eq!(target(&view, "a", None).unwrap(), expected);
-        assert_eq!(target(&view, "a", Some("core")).unwrap(), expected);
-        assert!(target(&view, "a", Some("side")).is_err());
-        assert!(target(&view, "c", None).is_err());
-        assert!(target(&view, "unknown", None).is_err());
+        assert_eq!(target(&view, &"a".into(), None).unwrap(), expected);
+        assert_eq!(target(&view, &"a".into(), Some("core")).unwrap(), expected);
+        assert!(target(&view, &"a".into(), Some("side")).is_err());
+        assert!(target(&view, &"c".into(), None).is_err());
+        assert!(target(&view, &"unknown".into(), None).is_err());
     }
 }

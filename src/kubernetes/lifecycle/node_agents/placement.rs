@@ -73,7 +73,7 @@ mod tests {
         let mut last_hosts = BTreeMap::new();
         let mut hosts = |host: Option<&str>| {
             let pod = |name: &str, node: Option<&str>, host: Option<&str>| {
-                let (node, host) = (node.map(str::to_owned), host.map(str::to_owned));
+                let (node, host) = (node.map(Into::into), host.map(str::to_owned));
                 (
                     name.to_owned(),
                     Pod {

@@ -5,8 +5,8 @@ use crate::{Disruption, Ms, Removal, Repeat, Window, sample};
 const TIMED: FaultDuration = FaultDuration::For(Ms::secs(5));
 const HELD: FaultDuration = FaultDuration::UntilHealed;
 
-fn names(nodes: &[&str]) -> Vec<NodeName> {
-    nodes.iter().map(|&node| node.to_owned()).collect()
+fn names<Name: for<'a> From<&'a str>>(nodes: &[&str]) -> Vec<Name> {
+    nodes.iter().map(|&node| node.into()).collect()
 }
 
 fn fault(id: &str, disruption: Disruption, nodes: &[&str], duration: FaultDuration) -> Fault {
@@ -23,7 +23,7 @@ fn wait() -> Action {
 
 fn recovery() -> Action {
     Action::Expect(Expect {
-        condition: Condition::Recovery { of: "f".to_owned() },
+        condition: Condition::Recovery { of: "f".into() },
         nodes: None,
         window: Window::Within(Ms::secs(5)),
         any_node: false,
@@ -32,7 +32,7 @@ fn recovery() -> Action {
 
 fn join(step: usize) -> Action {
     Action::Join {
-        id: format!("step-{step}"),
+        id: format!("step-{step}").into(),
         within: Ms::secs(5),
     }
 }
@@ -40,7 +40,7 @@ fn join(step: usize) -> Action {
 /// Returns a plan that injects `first` and then runs the `later` actions.
 fn plan(first: Fault, later: impl IntoIterator<Item = Action>) -> Plan {
     let step = |(index, action)| Step {
-        id: Some(format!("step-{index}")),
+        id: Some(format!("step-{index}").into()),
         ..Step::new(index, action)
     };
     let actions = [Action::Fault(first)].into_iter().chain(later);
@@ -170,7 +170,9 @@ fn a_further_step_updates_only_the_faults_that_have_not_ended() {
         let id = format!("kill-{number}");
         later.push(Action::Fault(fault(&id, sample::KILL, &["b"], HELD)));
         later.push(match number % 2 {
-            0 => Action::Heal { faults: vec![id] },
+            0 => Action::Heal {
+                faults: vec![id.into()],
+            },
             _ => start(&["b"]),
         });
     }

@@ -5,13 +5,13 @@ mod proto;
 use serde_json::{Value, json};
 use trialnet_chain::definition::host_files::MAX_SIZE;
 use trialnet_chain::{NodeLayout, RPC};
+use trialnet_files::text;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::{
     BlockQuery, BuiltinClient, InitRequest, Operation, Queries, Query, Request, SendTxQuery, Tls, TxQuery,
     ValidatorsQuery,
 };
-use trialnet_files::text;
 use trialnet_model::record::reading::MetricSelector;
 use trialnet_rpc::prometheus::METRICS;
 use trialnet_rpc::{BEACON, RESPONSE, RenderedRequest, is_dns_name, select_descriptors};

@@ -66,9 +66,9 @@ impl ExpectationTable for ExpectPacket {
 crate::raw::keywords!(impl PacketState);
 
 /// Returns the ID of the step that has sent the packet.
-fn find_transfer(step: &mut ExpectStep<'_, '_>) -> Option<String> {
+fn find_transfer(step: &mut ExpectStep<'_, '_>) -> Option<StepId> {
     let of = step.earlier_step(RefKind::Tx)?;
-    if step.ctx.plan.transfers().all(|(id, _)| id != of.value) && !step.ctx.may_have_rejected(&["tx"]) {
+    if step.ctx.plan.transfers().all(|(id, _)| *id != of.value) && !step.ctx.may_have_rejected(&["tx"]) {
         let message = format!("`{of}` is not a transfer");
         let help = "use `expect.tx`, or send the tokens with `tx.transfer`";
         return step.out.reject(code::TX, &of.at, message, "has no packet", help);

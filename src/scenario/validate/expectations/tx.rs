@@ -50,7 +50,7 @@ impl ExpectationTable for ExpectTx {
 }
 
 /// Returns the ID of the `tx` step `of`, unless that step expects a rejection.
-fn require_success(ctx: &StepContext<'_>, of: At<String>, out: &mut Reporter<'_>) -> Option<String> {
+fn require_success(ctx: &StepContext<'_>, of: At<StepId>, out: &mut Reporter<'_>) -> Option<StepId> {
     if ctx.plan.find_tx(&of).is_none_or(|(_, tx)| tx.fails.is_none()) {
         return Some(of.value);
     }

@@ -79,7 +79,9 @@ fn validate_count(step: &mut ExpectStep<'_, '_>) -> Option<Bounds> {
         Some(_) => u64::from(u32::MAX),
         None => network.nodes.len().max(1) as u64,
     };
-    if let Some(equals) = step.predicate.equals.as_ref().filter(|_| step.ctx.net.nodes_known) {
+    if step.ctx.net.nodes_known
+        && let Some(equals) = &step.predicate.equals
+    {
         step.out
             .number_in_range(&equals.with(equals.as_u64()?), "equals", 1, max)?;
     }
@@ -95,7 +97,7 @@ fn named_powers(
     let mut valid = true;
     for (name, power) in powers.into_iter().flat_map(|powers| &powers.value.0) {
         valid &= resolve_node(net, name, out).is_some();
-        named.insert(name.value.clone(), power.value);
+        named.insert(name.as_str().into(), power.value);
     }
     valid.then_some(named)
 }

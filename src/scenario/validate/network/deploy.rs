@@ -12,7 +12,7 @@ use trialnet_model::definition::{Component, Port};
 use trialnet_model::kubernetes::objects::{Change, ComponentImage, DeployedGroup, GroupState};
 use trialnet_model::plan::command::CommandLine;
 use trialnet_model::plan::service::{Service, ServiceStart};
-use trialnet_model::{Keys, LinkFaults, Plan, Start};
+use trialnet_model::{GroupName, Keys, LinkFaults, Plan, Start};
 use trialnet_template::{PLACEHOLDER, Templates, Variables};
 
 pub(crate) use self::own_genesis::detect_own_genesis;
@@ -33,14 +33,14 @@ pub(super) fn add_deployed_groups(net: &mut CheckedNetwork, groups: &Named<raw::
         let deployed = group
             .deploy
             .as_ref()
-            .and_then(|deploy| deploy_group(net, name, group, deploy, out));
+            .and_then(|deploy| deploy_group(net, &name.as_str().into(), group, deploy, out));
         net.plan.kubernetes.deployed.extend(deployed);
     }
 }
 
 fn deploy_group(
     net: &mut CheckedNetwork,
-    name: &str,
+    name: &GroupName,
     group: &raw::Group,
     deploy: &At<raw::Deploy>,
     out: &mut Reporter<'_>,
@@ -81,7 +81,7 @@ fn deploy_group(
     if let Some((message, help)) = conflict {
         return out.reject(code::DEPLOY, &deploy.key, message, "in this `deploy`", help);
     }
-    let members = net.nodes_where(|node| node.group == name);
+    let members = net.nodes_where(|node| node.group == *name);
     let count = members.len() as u64;
     let replicas = usize::try_from(out.number_or(&deploy.replicas, "replicas", 0..=count, count)?).ok()?;
     for index in members.iter().skip(replicas) {
@@ -117,7 +117,7 @@ pub(super) fn add_genesis_server(plan: &mut Plan) {
         ..Port::default()
     };
     plan.services.push(Service {
-        name: Service::GENESIS_SERVER.to_owned(),
+        name: Service::GENESIS_SERVER.into(),
         component: Component {
             name: Service::COMPONENT.to_owned(),
             version: "genesis".to_owned(),

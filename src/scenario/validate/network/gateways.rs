@@ -1,5 +1,6 @@
 //! Connects services to networks: each gets an account there, and a gateway on which link faults act.
 
+use trialnet_model::NodeName;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Port};
 use trialnet_model::plan::command::CommandLine;
@@ -66,7 +67,7 @@ pub(super) fn add_gateways(net: &mut CheckedNetwork, index: usize, raw: &At<raw:
     }
 }
 
-fn describe_gateway(name: String, network: &NetworkSummary) -> Service {
+fn describe_gateway(name: NodeName, network: &NetworkSummary) -> Service {
     let ports = network.client_ports.iter().map(|port| {
         (
             port.name.to_string(),

@@ -11,8 +11,8 @@ use trialnet_chain::{Chain, chain_id, count_spare_senders, render_network};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::data::SavedHashes;
 use trialnet_model::plan::overrides::AccountSource;
-use trialnet_secrets::saved::restore_plan;
 use trialnet_model::{Capability, Network, Node, NodeName, Persistence, Plan};
+use trialnet_secrets::saved::restore_plan;
 use trialnet_state::{MANIFEST, Manifest, find_rendered_genesis, identify_accounts, visit_saved_files};
 
 use super::empty_blocks::waits_for_txs;

@@ -8,8 +8,8 @@ use trialnet_chain::network::{NETWORK_ID, check_network_id};
 use trialnet_chain::{Chain, GenesisProblem, check_genesis_changes, describe_accounts, import_genesis_template};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::overrides::ProcessSettings;
-use trialnet_secrets::referenced_variables;
 use trialnet_model::{Capability, Node};
+use trialnet_secrets::referenced_variables;
 use trialnet_template::{Templates, Variables};
 
 use super::versions::{check_combined_config, check_config};
@@ -178,7 +178,7 @@ pub(super) fn apply_process_overrides(
     for (name, group) in network.groups.iter().flat_map(|groups| &groups.0) {
         let settings = validate_process_settings(net, &group.process, |node| node.group == name.value, out);
         if settings != ProcessSettings::default() {
-            net.plan.network.overrides.groups.insert(name.value.clone(), settings);
+            net.plan.network.overrides.groups.insert(name.as_str().into(), settings);
         }
     }
     if let Some(genesis) = &network.genesis {

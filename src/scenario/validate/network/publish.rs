@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::Value;
-use trialnet_model::PublishedPort;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::{NodeName, PublishedPort};
 
 use crate::raw::{At, Config};
 use crate::validate::phase_results::CheckedNetwork;
@@ -27,7 +27,11 @@ pub(super) fn validate_publish(net: &CheckedNetwork, table: &Config, out: &mut R
                 "choose another number",
             );
         }
-        published.push(PublishedPort { address, node, port });
+        published.push(PublishedPort {
+            address,
+            node: node.into(),
+            port,
+        });
     }
     published
 }
@@ -40,7 +44,7 @@ fn find_target(net: &CheckedNetwork, key: &At<String>, out: &mut Reporter<'_>) -
     }
     let chain = net.chain?;
     let (node, port) = key.split_once('.').unwrap_or((&plan.network.nodes.first()?.name, key));
-    let names: Vec<&str> = plan.target_names().map(String::as_str).collect();
+    let names: Vec<&str> = plan.target_names().map(NodeName::as_str).collect();
     let node = out.find_name(
         code::UNKNOWN_VALUE,
         "node",

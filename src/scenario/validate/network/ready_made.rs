@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use trialnet_files::archive::Selection;
 use trialnet_chain::{Chain, ReadyMadeHome};
-use trialnet_model::codes::scenario as code;
+use trialnet_files::archive::Selection;
 use trialnet_files::text;
+use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::data::{DataDirectory, ReadyMadeGenesis};
 use trialnet_model::{Action, Condition, Expect, Keys, Network, Plan, Role, Step, count};
 use trialnet_template::Variables;

@@ -44,7 +44,7 @@ pub(super) fn validate_services(services: &Services, out: &mut Reporter<'_>) -> 
             }
         }
         let service = Service {
-            name: name.value.clone(),
+            name: name.as_str().into(),
             component,
             files: file_sources(raw.files.as_ref(), out),
             start: raw.start.value().unwrap_or_default(),

@@ -30,7 +30,7 @@ pub(super) fn validate_shared_keys(
 }
 
 /// Returns the group's `signs_for`, if it has a valid one.
-fn signed_validator(net: &CheckedNetwork, group: &raw::Group, out: &mut Reporter<'_>) -> Option<String> {
+fn signed_validator(net: &CheckedNetwork, group: &raw::Group, out: &mut Reporter<'_>) -> Option<NodeName> {
     let validator = group.signs_for.as_ref()?;
     let index = resolve_node(net, validator, out)?;
     let network = &net.plan.network;
@@ -58,7 +58,7 @@ fn signed_validator(net: &CheckedNetwork, group: &raw::Group, out: &mut Reporter
             out.key_hint(net.chain, "signs_for"),
         )
     } else {
-        return Some(validator.value.clone());
+        return Some(validator.as_str().into());
     };
     out.reject(code::POWER, &validator.at, message, "invalid `signs_for`", help)
 }
@@ -75,7 +75,7 @@ pub(crate) fn check_shared_keys_stay(net: &CheckedNetwork, groups: &At<Named<raw
             .map(|(step, ..)| step.index);
         let moves = net.plan.upgrades().filter_map(|(step, upgrade)| {
             let keys = upgrade.keys.as_ref()?;
-            [&keys.from, &keys.to].contains(&&validator.value).then_some(step.index)
+            (keys.from == validator.value || keys.to == validator.value).then_some(step.index)
         });
         let Some(step) = promotions.chain(moves).min() else {
             continue;

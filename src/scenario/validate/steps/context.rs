@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::query::Queries;
-use trialnet_model::{Action, Capability, Ms, Plan, Step, Timeouts};
+use trialnet_model::{Action, Capability, Ms, Plan, Step, StepId, Timeouts};
 use trialnet_template::{PLACEHOLDER, Variables};
 
 use super::timeline::Timeline;
@@ -18,7 +18,7 @@ use crate::validate::values::MAX_DURATION;
 /// A step with an ID by which other steps can refer to it.
 #[derive(Clone, Debug)]
 pub(crate) struct NamedStep {
-    pub(crate) id: String,
+    pub(crate) id: StepId,
     /// The byte range of the step's `id` value, or of its action key if the step has no `id`.
     pub(crate) at: Span,
     pub(crate) index: usize,
@@ -33,7 +33,7 @@ pub(crate) struct NamedSteps {
     /// In the order of the file.
     all: Vec<NamedStep>,
     /// The position in `all` of the first step with each ID.
-    positions: BTreeMap<String, usize>,
+    positions: BTreeMap<StepId, usize>,
 }
 
 impl NamedSteps {
@@ -112,7 +112,7 @@ impl<'a> CheckedSteps<'a> {
             net: &self.net,
             plan: &self.net.plan,
             index,
-            id: format!("step-{}", index + 1),
+            id: format!("step-{}", index + 1).into(),
             action,
             key: key.clone(),
             background: false,
@@ -133,7 +133,7 @@ pub(crate) struct StepContext<'a> {
     /// The 0-based position of the step in the file.
     pub(crate) index: usize,
     /// The step's `id`, or `step-N` if it has none.
-    pub(crate) id: String,
+    pub(crate) id: StepId,
     /// The TOML key of the step's action, such as `kill` or `expect`.
     pub(crate) action: &'static str,
     /// The byte range of the action's key, such as `kill`, in the scenario file.

@@ -7,7 +7,7 @@ pub(crate) mod vacuous;
 pub(crate) mod window;
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Window};
+use trialnet_model::{Action, StepId, Window};
 
 use self::vacuous::{detect_decided_at_once, detect_impossible, detect_vacuous};
 use super::context::StepContext;
@@ -70,7 +70,7 @@ impl ExpectStep<'_, '_> {
     }
 
     /// Returns the ID in `of`, or else that of the latest step of this kind.
-    pub(crate) fn earlier_step(&mut self, kind: RefKind) -> Option<At<String>> {
+    pub(crate) fn earlier_step(&mut self, kind: RefKind) -> Option<At<StepId>> {
         resolve_or_latest(self.ctx, &self.of, kind, self.out)
     }
 

@@ -1,14 +1,14 @@
 //! The `heal` step.
 
 use trialnet_model::codes::scenario as code;
-use trialnet_model::{Action, Fault};
+use trialnet_model::{Action, Fault, StepId};
 
 use super::context::StepContext;
 use super::references::{RefKind, id_span, resolve_ref};
 use super::timeline::Timeline;
 use crate::diag::Span;
 use crate::fault_type::FaultType;
-use crate::raw::{self, At};
+use crate::raw::At;
 use crate::step_type::{OnFailure, StepTraits, register_step};
 use crate::validate::reporter::Reporter;
 
@@ -61,7 +61,7 @@ fn validate_heal(
         .map(|id| resolve_ref(ctx, id, RefKind::Healable, out))
         .collect();
     let action = Action::Heal {
-        faults: raw::values(Some(heal)),
+        faults: heal.iter().map(|id| id.as_str().into()).collect(),
     };
     if found.contains(&None) {
         ctx.add_action(timeline, action);
@@ -77,7 +77,7 @@ pub(crate) fn is_healable(fault: &Fault) -> bool {
 /// Returns the action that reverts every fault that may be active and can be healed. `span` is the span of "all".
 fn heal_all(ctx: &StepContext<'_>, timeline: &Timeline, span: &Span, out: &mut Reporter<'_>) -> Option<Action> {
     let healable = timeline.unhealed_faults().filter(|fault| is_healable(fault));
-    let faults: Vec<String> = healable.map(|fault| fault.id.clone()).collect();
+    let faults: Vec<StepId> = healable.map(|fault| fault.id.clone()).collect();
     if faults.is_empty() && ctx.steps.rejected_actions.is_empty() {
         out.report(
             code::NO_EFFECT,
@@ -102,7 +102,7 @@ fn reject_node_name(
     }
     let mut ids = Vec::new();
     for fault in timeline.unhealed_faults().filter(|fault| is_healable(fault)) {
-        if fault.targets.nodes().contains(&name.value) {
+        if fault.targets.nodes().iter().any(|node| *node == name.value) {
             ids.push(format!("\"{}\"", fault.id));
         }
     }

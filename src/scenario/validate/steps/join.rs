@@ -65,7 +65,7 @@ fn validate_join(
         return out.reject(code::BACKGROUND, &id.at, message, label, help);
     }
     Some(Action::Join {
-        id: id.value.clone(),
+        id: id.as_str().into(),
         within: within?,
     })
 }

@@ -23,7 +23,7 @@ pub(super) fn validate_latency(steps: &CheckedSteps<'_>, raw: &raw::Network, out
         return out.reject(code::MISSING_KEY, at, message, "`latency` is missing", help);
     }
     let ctx = StepContext {
-        id: Network::LATENCY_ID.to_owned(),
+        id: Network::LATENCY_ID.into(),
         has_parse_error: out.has_parse_errors(),
         ..steps.context(0, "latency", raw.latency.key_span()?)
     };
@@ -99,7 +99,7 @@ mod tests {
         let plan = plan(&format!(
             "{REGIONS}[[steps]]\nid = 'frozen'\npause.pick = 1\n[[steps]]\nheal = 'all'"
         ));
-        let faults = vec!["frozen".to_owned()];
+        let faults = vec!["frozen".into()];
         assert_eq!(plan.steps[1].action, trialnet_model::Action::Heal { faults });
     }
 

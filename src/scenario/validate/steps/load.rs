@@ -256,7 +256,7 @@ fn validate_common_load(
         service,
         checked: checked.is_some(),
         generation,
-        id: Load::WHOLE_RUN_ID.to_owned(),
+        id: Load::WHOLE_RUN_ID.into(),
         rate: *rates.as_ref()?.last()?,
         ramp: rates.filter(|rates| rates.len() > 1).unwrap_or_default(),
         duration: None,

@@ -2,7 +2,7 @@
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::networks::RemoteStep;
-use trialnet_model::{Action, Ms, Step};
+use trialnet_model::{Action, Ms, Step, StepId};
 
 use super::context::StepContext;
 use super::join::JoinTable;
@@ -80,7 +80,7 @@ pub(super) fn plan_remote_step(
     );
     Step {
         index: ctx.index,
-        id: step.id.value(),
+        id: step.id.value().map(StepId::from),
         name: step.name.value(),
         when: None,
         during: None,

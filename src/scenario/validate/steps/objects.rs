@@ -382,7 +382,7 @@ fn validate_replicas(
         std::cmp::Ordering::Greater => {
             let added = group.nodes[before..after]
                 .iter()
-                .map(|name| replicas.with(name.clone()));
+                .map(|name| replicas.with(name.to_string()));
             return validate_start(ctx, timeline, &replicas.with(added.collect()), out);
         }
         std::cmp::Ordering::Less => {

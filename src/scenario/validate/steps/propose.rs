@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use trialnet_chain::Governance;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::governance::{Propose, Vote};
 use trialnet_model::{Action, NodeName};
@@ -13,10 +12,9 @@ use super::messages::validate_messages;
 use super::select::select_recipients;
 use super::timeline::Timeline;
 use super::tx::{require_transactions, validate_fails};
-use crate::diag::Span;
 use crate::raw::{At, Named, OptionalKey as _, keywords, tables};
 use crate::step_type::{OnFailure, StepTraits, register_step};
-use crate::validate::phase_results::CheckedNetwork;
+use crate::validate::needs::require_governance;
 use crate::validate::reporter::Reporter;
 use crate::validate::template::check_template;
 
@@ -94,22 +92,6 @@ fn validate_propose(
         voting: governance.voting_period(&ctx.plan.network, expedited),
         node: ctx.net.name(node),
     }))
-}
-
-/// Returns the chain's governance. If it has none, reports `message`, and advises to remove `subject`.
-pub(super) fn require_governance(
-    net: &CheckedNetwork,
-    span: &Span,
-    subject: &str,
-    message: &str,
-    out: &mut Reporter<'_>,
-) -> Option<&'static dyn Governance> {
-    if let Some(governance) = net.chain?.capabilities().governance {
-        return Some(governance);
-    }
-    let chains = out.chains_with(|chain| chain.capabilities().governance.is_some());
-    let help = format!("remove {subject}; it only applies to {} chains", chains.titles());
-    out.reject_on_chain(span, message, &help)
 }
 
 /// Checks that `params` has a table for each module. Only the running chain knows their names.

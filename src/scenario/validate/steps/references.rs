@@ -2,7 +2,7 @@
 
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::networks::RemoteStep;
-use trialnet_model::{Action, Step};
+use trialnet_model::{Action, Step, StepId};
 
 use super::context::{NamedStep, NamedSteps, StepContext};
 use super::keys::ACTIONS;
@@ -92,7 +92,7 @@ pub(super) fn collect_ids(steps: &[At<raw::Step>], out: &mut Reporter<'_>) -> Na
             report_duplicate_id(&at, format!("duplicate step ID `{id}`"), Some(first), out);
         }
         ids.push(NamedStep {
-            id,
+            id: id.into(),
             at,
             index,
             action: keyword.to_owned(),
@@ -123,9 +123,9 @@ pub(super) fn resolve_or_latest(
     id: &Option<At<String>>,
     expected: RefKind,
     out: &mut Reporter<'_>,
-) -> Option<At<String>> {
+) -> Option<At<StepId>> {
     if let Some(id) = id {
-        return resolve_ref(ctx, id, expected, out).map(|_| id.clone());
+        return resolve_ref(ctx, id, expected, out).map(|_| id.with(id.as_str().into()));
     }
     if ctx.has_parse_error {
         return None;

@@ -80,7 +80,7 @@ pub(super) fn plan_fault(
         step: ctx.index,
         after: every * count,
         fault: Fault {
-            id: format!("{}.{}", fault.id, count + 1),
+            id: format!("{}.{}", fault.id, count + 1).into(),
             ..fault.clone()
         },
     }));

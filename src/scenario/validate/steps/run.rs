@@ -7,7 +7,7 @@ use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::plan::command::{CommandLine, Place, Run};
 use trialnet_model::plan::inputs::OperationKind;
-use trialnet_model::{Action, Ms, Window};
+use trialnet_model::{Action, Ms, NodeName, Window};
 use trialnet_template::Variables;
 
 use super::context::StepContext;
@@ -256,11 +256,11 @@ fn locate_command(
     };
     require_of_network(ctx.net, need::COMMAND, "`run` with `node`", &name.key, out)?;
     let service = ctx.plan.service(name).map(service_layout);
-    let known_index = ctx.plan.target_indices::<Vec<_>>([&name.value]).pop();
+    let node = NodeName::from(name.as_str());
+    let known_index = ctx.plan.target_indices::<Vec<_>>([&node]).pop();
     let index = known_index.or_else(|| resolve_node(ctx.net, name, out))?;
     require_started(ctx, timeline, &[index].into(), &name.at, out)?;
     let known = service.unwrap_or(ctx.net.chain?.layout(&ctx.plan.network)).components;
     let component = out.find_component(run.component.as_ref(), &known)?;
-    let node = name.value.clone();
     Some((ctx.plan.node_index(name), Place::Node { node, component }))
 }

@@ -1,7 +1,7 @@
 //! Validates `start`, and `scale`, which translates a desired node count for a group into `start` or `stop`.
 
-use trialnet_model::Action;
 use trialnet_model::codes::scenario as code;
+use trialnet_model::{Action, NodeName};
 
 use super::context::StepContext;
 use super::fault::validate_fault;
@@ -96,7 +96,7 @@ fn validate_scale(
 ) -> Option<Action> {
     let group = scale.group.as_ref()?;
     let to = scale.to.as_ref()?;
-    let whole_group = to_selectors(group, vec![format!("group:{group}")]);
+    let whole_group = to_selectors(group, vec![format!("group:{group}").into()]);
     let members = select(ctx, timeline, &whole_group, Selectable::NODES, out)?;
     let Some(desired) = usize::try_from(to.value).ok().filter(|to| *to <= members.len()) else {
         let nodes = trialnet_model::count(members.len(), "node");
@@ -139,8 +139,8 @@ fn validate_scale(
 }
 
 /// Returns `names` as selectors whose problems are reported at `group`.
-fn to_selectors(group: &At<String>, names: Vec<String>) -> At<Selectors> {
-    group.with(names.into_iter().map(|name| group.with(name)).collect())
+fn to_selectors(group: &At<String>, names: Vec<NodeName>) -> At<Selectors> {
+    group.with(names.into_iter().map(|name| group.with(name.into())).collect())
 }
 
 pub(super) fn validate_start(

@@ -7,7 +7,7 @@ use trialnet_model::codes::scenario as code;
 use trialnet_model::quorum::Pick;
 use trialnet_model::quorum::effects::net_of;
 use trialnet_model::random::SeededRng;
-use trialnet_model::{Fault, Impact, Role, Targets, quorum};
+use trialnet_model::{Fault, Impact, NodeName, Role, Targets, quorum};
 
 use super::context::StepContext;
 use super::references::{RefKind, resolve_ref};
@@ -202,11 +202,11 @@ fn resolve_selector(net: &CheckedNetwork, selector: &At<String>, text: &str, out
         return out.reject(code::UNKNOWN_NODE, &selector.at, message, "ambiguous name", help);
     } else {
         let mut found = net.nodes_where(|node| node.name == text || node.group == text);
-        found.extend(net.plan.target_indices::<Nodes>([&text.to_owned()]));
+        found.extend(net.plan.target_indices::<Nodes>([&text.into()]));
         if !found.is_empty() {
             return Some(found);
         }
-        let help = did_you_mean(text, net.plan.target_names().map(String::as_str).chain(groups));
+        let help = did_you_mean(text, net.plan.target_names().map(NodeName::as_str).chain(groups));
         (found, format!("unknown node or group `{text}`"), help)
     };
     if found.is_empty() {

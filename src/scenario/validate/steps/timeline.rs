@@ -7,7 +7,7 @@ use trialnet_model::plan::service::ServiceStart;
 use trialnet_model::plan::topology::disconnected_nodes;
 use trialnet_model::quorum::Effect;
 use trialnet_model::quorum::effects::{cut_off_nodes, effects_of, net_of};
-use trialnet_model::{Fault, FaultDuration, Ms, NodeName, Plan, Repeat, Start, Step, Targets};
+use trialnet_model::{Fault, FaultDuration, Ms, NodeName, Plan, Repeat, Start, Step, StepId, Targets};
 
 use crate::diag::list;
 use crate::validate::phase_results::{CheckedNetwork, Nodes};
@@ -144,7 +144,7 @@ impl Timeline {
     }
 
     /// Returns the ID of an active fault that targets one of these nodes and matches the predicate.
-    pub(crate) fn active_fault_on(&self, nodes: &[NodeName], matches: impl Fn(&Fault) -> bool) -> Option<String> {
+    pub(crate) fn active_fault_on(&self, nodes: &[NodeName], matches: impl Fn(&Fault) -> bool) -> Option<StepId> {
         self.active_faults()
             .map(|tracked| &tracked.fault)
             .find(|fault| matches(fault) && nodes.iter().any(|node| fault.targets.nodes().contains(node)))
@@ -158,7 +158,7 @@ impl Timeline {
     }
 
     /// Returns whether a fault that starts `node` may be active.
-    pub(crate) fn may_run_in_fault(&self, node: &String) -> bool {
+    pub(crate) fn may_run_in_fault(&self, node: &NodeName) -> bool {
         self.active_faults()
             .any(|tracked| tracked.fault.started_nodes().contains(node))
     }

@@ -275,8 +275,8 @@ fn validate_payment(ctx: &StepContext<'_>, tx: &TxTable, out: &mut Reporter<'_>)
 /// Returns the names of the scenario's accounts, and of the nodes, which stand for their operators.
 fn account_names<'a>(ctx: &StepContext<'a>) -> impl Iterator<Item = &'a str> + Clone {
     let network = &ctx.plan.network;
-    let nodes = network.nodes.iter().map(|node| &node.name);
-    network.overrides.accounts.keys().chain(nodes).map(String::as_str)
+    let nodes = network.nodes.iter().map(|node| node.name.as_str());
+    network.overrides.accounts.keys().map(String::as_str).chain(nodes)
 }
 
 /// Checks that `tx.from` applies to the transaction, and names an account whose key trialnet has.
@@ -403,7 +403,9 @@ pub(super) fn validate_contract_call(
         let help = "refer to a step with `tx = { code = \"0x…\" }`";
         return out.reject(code::TX, &call.at, message, "not a contract", help);
     }
-    let condition = Condition::Tx { of: call.value.clone() };
+    let condition = Condition::Tx {
+        of: call.as_str().into(),
+    };
     let mut steps = ctx.plan.steps.iter();
     let is_awaited = steps.any(|step| matches!(&step.action, Action::Expect(expect) if expect.condition == condition));
     if named.is_some() && !is_awaited {
@@ -419,7 +421,7 @@ pub(super) fn validate_contract_call(
         None => String::new(),
     };
     Some(Call {
-        contract: call.value.clone(),
+        contract: call.as_str().into(),
         input,
     })
 }

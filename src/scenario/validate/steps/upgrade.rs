@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use trialnet_model::codes::scenario as code;
 use trialnet_model::definition::{Component, Executable};
 use trialnet_model::plan::upgrade::{Batch, Gate, OnFailure, Proposal, Settings, Strategy, Upgrade};
-use trialnet_model::{Action, Disruption, Fault, FaultDuration, Ms, NodeName, Plan, ProcessAction, RpcData, Targets};
+use trialnet_model::{
+    Action, Disruption, Fault, FaultDuration, Ms, NodeName, Plan, ProcessAction, RpcData, StepId, Targets,
+};
 
 pub(crate) use self::keys::UpgradeTable;
 use self::keys::{GateTable, RollbackTable};
 use super::context::StepContext;
 use super::data::require_single_component;
-use super::propose::require_governance;
 use super::references::{RefKind, resolve_or_latest};
 use super::repeat::{Repetition, plan_fault};
 use super::select::{Selectable, require_up, select_running};
@@ -21,7 +22,7 @@ use super::timeline::Timeline;
 use crate::raw::{self, At, Named, OptionalKey as _, Selectors};
 use crate::validate::component::check_env;
 use crate::validate::expectations::finality::finality_timeout;
-use crate::validate::needs::require_query;
+use crate::validate::needs::{require_governance, require_query};
 use crate::validate::network::versions::{
     check_combined_config, check_config, check_version, validate_config_overrides,
 };
@@ -187,7 +188,7 @@ fn validate_supervised(upgrade: &UpgradeTable, out: &mut Reporter<'_>) -> Option
 }
 
 /// Returns the ID of the earlier step that has passed the upgrade's `plan`, if the upgrade has no height of its own.
-fn find_replayed(ctx: &StepContext<'_>, upgrade: &UpgradeTable) -> Option<String> {
+fn find_replayed(ctx: &StepContext<'_>, upgrade: &UpgradeTable) -> Option<StepId> {
     if upgrade.present.has("height") {
         return None;
     }
@@ -293,8 +294,8 @@ fn advance_by_pauses(ctx: &StepContext<'_>, timeline: &mut Timeline, upgrade: &U
 }
 
 /// Returns the IDs of a node's upgrades that have not been rolled back, in order.
-fn applied_upgrades(net: &CheckedNetwork, name: &str) -> Vec<String> {
-    let mut applied: Vec<String> = Vec::new();
+fn applied_upgrades(net: &CheckedNetwork, name: &str) -> Vec<StepId> {
+    let mut applied: Vec<StepId> = Vec::new();
     for (_, upgrade) in net.plan.upgrades() {
         match &upgrade.undoes {
             Some(undone) => applied.retain(|id| id != undone),
@@ -859,7 +860,7 @@ mod tests {
 
     #[test]
     fn canary_is_a_separate_first_batch() {
-        let names: Vec<NodeName> = (0..5).map(|index| format!("v-{index}")).collect();
+        let names: Vec<NodeName> = (0..5).map(|index| format!("v-{index}").into()).collect();
         let sizes = |strategy, size| -> Vec<usize> {
             let batches = batches("roll", strategy, &names, size);
             batches.iter().map(|batch| batch.nodes().len()).collect()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use trialnet_model::{Fault, FaultDuration, Ms, Plan, ScheduledFault, count};
+use trialnet_model::{Fault, FaultDuration, Ms, Plan, ScheduledFault, StepId, count};
 use trialnet_scenario::document::{Document, ParseError, network_path, own_path};
 use trialnet_scenario::step::{ActionSpec, ChaosSpec, EventSpec, FaultSpec, ScheduledSpec, StepSpec, WhenSpec};
 
@@ -33,7 +33,7 @@ pub(crate) enum RenderError {
 pub(super) fn as_steps(
     failure: &FailedRun,
     case: &Case,
-    verified: &BTreeMap<String, Ms>,
+    verified: &BTreeMap<StepId, Ms>,
 ) -> Result<Document, RenderError> {
     let plan = &failure.plan;
     let mut document = without_chaos(failure, case)?;
@@ -46,7 +46,7 @@ pub(super) fn as_steps(
         // The ID of a step applies to all networks, and the schedule of another one may have a fault with this ID.
         step.id = Some(match plan.network_name() {
             Some(network) => format!("{network}-{}", fault.id),
-            None => fault.id.clone(),
+            None => fault.id.to_string(),
         });
         let delay = Ms(at.since(now).0 / 10 * 10);
         if delay > Ms(0) {
@@ -89,7 +89,7 @@ pub(super) fn as_schedule(failure: &FailedRun, case: &Case) -> Result<Document, 
     for ScheduledFault { at, fault } in &case.schedule {
         chaos.schedule.push(ScheduledSpec {
             at: *at,
-            id: fault.id.clone(),
+            id: fault.id.to_string(),
             fault: to_spec(plan, fault)?,
         });
     }

@@ -29,7 +29,7 @@ async fn pod_startup_failures_are_diagnosed_quickly() {
         // other pods.
         namespace.create_stateful_set("well", "exec sleep 1000", json!({})).await;
         pods.wait_until(WAIT_TIMEOUT, |view| {
-            let pod = view.pod_of("well").ok_or("no pod")?;
+            let pod = view.pod_of(&"well".into()).ok_or("no pod")?;
             if pod.is_running() { Ok(()) } else { Err(format!("{pod:?}")) }
         })
         .await
@@ -102,7 +102,8 @@ async fn a_pod_rejected_at_admission_is_reported_with_the_reason() {
 /// Returns the error that keeps a node from running, as a run would report it.
 async fn diagnose(pods: &PodWatcher, client: &Client, node: &str) -> Option<trialnet_model::error::InfraError> {
     let now = tokio::time::Instant::now();
-    let (namespace, error) = pods.with_view(|view| (view.scope.namespace.clone(), view.diagnose_node(node, now)));
+    let (namespace, error) =
+        pods.with_view(|view| (view.scope.namespace.clone(), view.diagnose_node(&node.into(), now)));
     Some(logs::explain(client, &namespace, error?).await)
 }
 
@@ -151,7 +152,9 @@ async fn the_pod_view_recovers_from_a_broken_watch() {
             .await
             .unwrap();
         let named = pods.wait_until(WAIT_TIMEOUT, |view| {
-            view.pod_of("b").map(drop).ok_or_else(|| format!("{:?}", view.pods))
+            view.pod_of(&"b".into())
+                .map(drop)
+                .ok_or_else(|| format!("{:?}", view.pods))
         });
         named.await.unwrap();
     })

@@ -95,7 +95,7 @@ fn list_keys(plan: &Plan) -> Vec<(String, String)> {
     for node in &plan.network.nodes {
         keys.push(match validator_key(chain, plan, &ExternalKeys::default(), &node.name) {
             Some(key) => (key.public, key.address),
-            None => (node.name.clone(), node.name.to_uppercase()),
+            None => (node.name.to_string(), node.name.to_uppercase()),
         });
     }
     keys

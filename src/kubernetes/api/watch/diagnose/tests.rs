@@ -148,7 +148,7 @@ fn pod_errors_include_a_kubectl_hint() {
         ("validator-0", "pod validator-0-0", "pod.validator-0-0"),
         ("validator-1", "statefulset validator-1", "statefulset.validator-1"),
     ] {
-        let observed = view.diagnose_node(node, known).unwrap().help;
+        let observed = view.diagnose_node(&node.into(), known).unwrap().help;
         let command = format!("kubectl --context kind-x -n space describe {object}; ");
         assert!(
             observed.contains(&command) && observed.contains(&format!("objects/{kept}.yaml")),
@@ -500,26 +500,32 @@ fn a_pod_waits_for_a_provisioner_that_retries_and_a_timeout_names_the_failure() 
 #[test]
 fn pod_creation_failures_are_classified() {
     let known = Instant::now();
-    let refused = |message: &str, node: &str, now: Instant| {
+    let refused = |message: &str, node: &NodeName, now: Instant| {
         let events = [warning("FailedCreate", message, "StatefulSet", "validator-0", known)];
         creation_error(node, node, &events, now).map(|found| found.code.as_str())
     };
     let quota = "create Pod validator-0-0 failed error: pods is forbidden: exceeded quota: q, requested: pods=1";
-    assert_eq!(refused(quota, "validator-0", known), Some("infra/quota"));
-    assert_eq!(refused(quota, "validator-1", known), None);
+    assert_eq!(refused(quota, &"validator-0".into(), known), Some("infra/quota"));
+    assert_eq!(refused(quota, &"validator-1".into(), known), None);
     let security = "pods is forbidden: violates PodSecurity \"restricted:latest\"";
-    assert_eq!(refused(security, "validator-0", known), Some("infra/pod-refused"));
-    let slow = "pods is forbidden: status unknown for quota: q";
-    assert_eq!(refused(slow, "validator-0", known + STUCK_TIMEOUT * 10), None);
-    let soon = "pods is forbidden: serviceaccount \"team\" not found";
-    assert_eq!(refused(soon, "validator-0", known), None);
     assert_eq!(
-        refused(soon, "validator-0", known + STUCK_TIMEOUT),
+        refused(security, &"validator-0".into(), known),
+        Some("infra/pod-refused")
+    );
+    let slow = "pods is forbidden: status unknown for quota: q";
+    assert_eq!(refused(slow, &"validator-0".into(), known + STUCK_TIMEOUT * 10), None);
+    let soon = "pods is forbidden: serviceaccount \"team\" not found";
+    assert_eq!(refused(soon, &"validator-0".into(), known), None);
+    assert_eq!(
+        refused(soon, &"validator-0".into(), known + STUCK_TIMEOUT),
         Some("infra/pod-refused")
     );
     let refusal = warning("FailedCreate", quota, "StatefulSet", "validator-0", known);
     let events = [refusal.clone(), normal("SuccessfulCreate", "created", &refusal)];
-    assert_eq!(creation_error("validator-0", "validator-0", &events, known), None);
+    assert_eq!(
+        creation_error(&"validator-0".into(), "validator-0", &events, known),
+        None
+    );
 }
 
 #[test]

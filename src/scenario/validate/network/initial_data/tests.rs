@@ -16,10 +16,7 @@ fn a_directory_does_not_replace_the_data_in_a_state_directory() {
         peer_id: None,
         consensus_key: None,
     };
-    plan.network
-        .data
-        .directories
-        .insert("validator-0".to_owned(), directory);
+    plan.network.data.directories.insert("validator-0".into(), directory);
     assert_eq!(find_difference(&plan, &saved, chain), None);
     saved.network.data.state_dir = Some("/state".into());
     assert!(find_difference(&plan, &saved, chain).unwrap().contains("would replace"));

@@ -4,7 +4,7 @@ use serde_json::Value;
 use trialnet_model::codes::scenario as code;
 use trialnet_model::record::load::{LoadGoal, MIN_BLOCKS, Threshold};
 use trialnet_model::series::{BuiltinSeries, Series, Statistic, to_f64};
-use trialnet_model::{Action, Condition, Expect, Load, Ms, Window};
+use trialnet_model::{Action, Condition, Expect, Load, Ms, StepId, Window};
 
 use super::ExpectStep;
 use super::window::validate_window;
@@ -27,7 +27,7 @@ pub(crate) const OF_LOAD: Grammar = Grammar {
 
 /// The load that an expectation measures.
 pub(crate) struct MeasuredLoad {
-    pub(crate) id: String,
+    pub(crate) id: StepId,
     /// The transactions per second.
     rate: f64,
 }
@@ -154,7 +154,7 @@ pub(crate) fn find_load(step: &mut ExpectStep<'_, '_>, period: Option<Ms>) -> Op
         && let Some(rate) = ctx.steps.settings.steady_rate
     {
         if period.is_some() {
-            let id = Load::WHOLE_RUN_ID.to_owned();
+            let id = Load::WHOLE_RUN_ID.into();
             return Some(MeasuredLoad { id, rate });
         }
         if !ctx.plan.steps.iter().any(|step| matches!(step.action, Action::Load(_))) {
