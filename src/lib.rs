@@ -82,7 +82,7 @@ pub use trialnet_model::record::Event;
 pub use trialnet_model::verdict::{
     CheckReport, ExcuseReport, ExemptionReport, Finding, ObligationReport, ObligationState, Report, Verdict,
 };
-pub use trialnet_model::{BackendKind, Plan, ScenarioPlan};
+pub use trialnet_model::{BackendKind, GroupName, NodeName, Plan, ScenarioPlan, StepId};
 pub use trialnet_report::layout::RunDirError;
 pub use trialnet_run::detached::{UpError, up};
 pub use trialnet_run::{RunOptions, RunOutcome, load, load_all, run};

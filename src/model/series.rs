@@ -19,7 +19,7 @@ pub use self::counter::{Counter, Subscription};
 pub use self::statistics::{Statistic, Statistics, round_to_digits};
 pub use self::unit::Unit;
 use crate::record::reading::{MetricSelector, Predicate, text_of};
-use crate::{Action, Bounds, Condition, Ms, NodeName, Plan, StepId};
+use crate::{Action, Bounds, Condition, Ms, NodeName, Plan, StepId, Window};
 
 /// The interval at which the engine measures the nodes' CPU and memory usage, and scrapes their metrics.
 pub const MEASUREMENT_INTERVAL: Ms = Ms::secs(1);
@@ -160,6 +160,8 @@ impl fmt::Display for Series {
 
 /// A test of one statistic of a series. The statistic covers the values since the step began.
 ///
+/// Without a window, it may [cover the run so far](Self::covers_run) instead.
+///
 /// In a `for` window, [`Statistic::Last`] must pass the test at every value, and any other statistic at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeriesCondition {
@@ -179,6 +181,15 @@ impl SeriesCondition {
             Series::Builtin(series) => Some(series),
             Series::Metric(_) | Series::Counter(_) => None,
         }
+    }
+
+    /// Returns whether the statistic is that of all values since the network became ready. That is the meaning of a step
+    /// without a window, for the series that are measured every second whatever the steps are.
+    #[must_use]
+    pub fn covers_run(&self, window: Window) -> bool {
+        window == Window::Now
+            && matches!(self.builtin(), Some(BuiltinSeries::Cpu | BuiltinSeries::Memory))
+            && matches!(self.statistic, Statistic::Min | Statistic::Mean | Statistic::Max)
     }
 
     /// Returns the lowest value that passes the test; `None` if there is no such bound, or it is a template.

@@ -343,6 +343,7 @@ fn describe_expectation(expect: &Expect) -> String {
         Window::Now if let Condition::Load { of, .. } = &expect.condition => {
             format!("expect {subject} over all of {of}")
         }
+        Window::Now if expect.covers_run() => format!("expect {subject}{nodes} so far"),
         Window::Now => format!("expect {subject}{nodes} now"),
         Window::Within(limit) => format!("expect {subject}{nodes} within {limit}"),
         Window::For(duration) => format!("expect {subject}{nodes} for {duration}"),

@@ -105,8 +105,16 @@ impl RunState {
         by_reason.iter().take(MAX_WAITS).map(describe).collect()
     }
 
+    /// Like [`Self::heights`], for a line that has no other context.
+    pub(crate) fn labelled_heights(&self) -> String {
+        if self.nodes.len() <= FEW_NODES {
+            return format!("heights: {}", self.heights());
+        }
+        self.heights()
+    }
+
     /// Formats each node's height; in large networks, groups the nodes by height.
-    pub(crate) fn heights(&self) -> String {
+    fn heights(&self) -> String {
         if self.nodes.len() <= FEW_NODES {
             let mut nodes = self.nodes.iter().map(|(name, node)| {
                 let version = node.version.as_ref().map(|version| format!(" ({version})"));

@@ -7,7 +7,10 @@ use trialnet_model::duration::format_seconds;
 use trialnet_model::record::load::LoadGoal;
 use trialnet_model::series::{BuiltinSeries, Statistic};
 use trialnet_model::verdict::{ObligationState, OverlapReport, Report, StepEnd, StepReport, Verdict};
-use trialnet_model::{Action, Capability, Condition, Ms, Plan, Provider, Role, Step, StepId, Window, count};
+use trialnet_model::{
+    Action, Capability, Condition, Disruption, Fault, Ms, Plan, ProcessAction, Provider, Removal, Role, Step, StepId,
+    Window, count,
+};
 
 use crate::describe::{describe_condition, describe_step};
 use crate::node_names::format_node_names;
@@ -92,7 +95,7 @@ impl StepLines {
             StepEnd::NotReached => paint::dim("-"),
         };
         let max_text = self.max_text + if time_ms.is_none() { TIME_WIDTH } else { 0 };
-        let room = max_text.saturating_sub(note.chars().count()).max(max_text / 4);
+        let room = max_text.saturating_sub(note.chars().count()).max(max_text / 2);
         let text = wrap(&(wrap(text, room.max(1), 1).concat() + note), max_text, 1).concat();
         match time_ms.map(Ms).map(format_seconds) {
             Some(time) => {
@@ -158,13 +161,10 @@ pub(crate) fn label_as_sent(plan: &Plan, step: &Step, result: Option<&StepReport
     // The reader has not chosen a default ID, and would not recognize it.
     let fault_name = |id: &StepId| match plan.faults().find(|(_, fault)| fault.id == *id) {
         Some((step, fault)) if *id == format!("step-{}", step.index + 1) => {
-            match plan
-                .faults()
-                .filter(|(_, other)| other.keyword == fault.keyword)
-                .count()
-            {
-                1 => format!("the {}", fault.keyword),
-                _ => format!("the {} of step {}", fault.keyword, step.index + 1),
+            let noun = name_kind(fault);
+            match plan.faults().filter(|(_, other)| name_kind(other) == noun).count() {
+                1 => format!("the {noun}"),
+                _ => format!("the {noun} of step {}", step.index + 1),
             }
         }
         _ => id.to_string(),
@@ -201,6 +201,7 @@ pub(crate) fn label_as_sent(plan: &Plan, step: &Step, result: Option<&StepReport
             let nodes = prefixed(" on ", expect.nodes.as_deref().map(format_node_names));
             let during = prefixed(" during ", step.during.as_ref().map(fault_name));
             match expect.window {
+                Window::Now if expect.covers_run() => format!("{subject}{nodes} so far"),
                 Window::Now | Window::Within(_) => format!("{subject}{nodes}{during}"),
                 Window::For(duration) => format!("{subject}{nodes} for {duration}"),
                 Window::Never => format!("never {subject}{nodes}"),
@@ -209,6 +210,18 @@ pub(crate) fn label_as_sent(plan: &Plan, step: &Step, result: Option<&StepReport
         (None, _) if let Some(rendered) = rendered => rendered,
         (None, _) => describe_step(step).replace(" until healed", ""),
     }
+}
+
+/// Names the kind of a fault. `delete_pod` and `evict` are short for a `kill`, but their reader has not written that.
+fn name_kind(fault: &Fault) -> &str {
+    for disruption in fault.disruptions() {
+        match disruption {
+            Disruption::Process(ProcessAction::RemovePod(Removal::Evict)) => return "eviction",
+            Disruption::Process(ProcessAction::RemovePod(_)) => return "deletion",
+            _ => {}
+        }
+    }
+    fault.keyword()
 }
 
 /// Says how much of a step fell inside a fault: `3 while validator-1 was down`.

@@ -263,7 +263,7 @@ impl NetworkReporter {
         let lines = match run.phase() {
             Some(Phase::TearingDown) => Vec::new(),
             _ if run.is_starting() => run.waits(),
-            _ => vec![run.heights()],
+            _ => vec![run.labelled_heights()],
         };
         if !lines.is_empty() {
             self.last_status = run.now;

@@ -37,8 +37,21 @@ fn unaffected_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
             return free;
         }
     }
-    nodes.retain(|node| !view.faults.is_taken_out(&view.quorum, *node));
-    nodes
+    let mut unaffected = nodes.clone();
+    unaffected.retain(|node| !view.faults.is_taken_out(&view.quorum, *node));
+    // A partition without a quorum affects all nodes, and a step that begins in it is about them. A period that began
+    // earlier describes the whole network.
+    if unaffected.is_empty() && matches!(expect.window, Window::Now | Window::Within(_)) && are_links_cut(view) {
+        nodes.retain(|node| view.exemptions().of_rpc(*node).is_none());
+        return nodes;
+    }
+    unaffected
+}
+
+/// Whether an active fault cuts links.
+pub(super) fn are_links_cut(view: &View) -> bool {
+    let mut faults = view.faults.current();
+    faults.any(|tracked| tracked.is_declared() && tracked.impact().cuts_links())
 }
 
 /// Whether `node` can meet `condition` at all.

@@ -3,21 +3,23 @@
 use std::collections::BTreeMap;
 
 use trialnet_model::codes::{FindingCode, InfraCode};
+use trialnet_model::duration::format_duration;
 use trialnet_model::plan::expect::Violation;
 use trialnet_model::record::{Record, RpcFailure};
+use trialnet_model::series::{BuiltinSeries, Counter, Series};
 use trialnet_model::{Condition, Expect, ExpectScope, LogPattern, Ms, NodeName, Window};
 
 use crate::condition_state::ConditionState;
 use crate::draft::{DraftFinding, Symptom};
 use crate::expect::balances::Balances;
-use crate::expect::checked_nodes::checked_nodes;
+use crate::expect::checked_nodes::{are_links_cut, checked_nodes};
 use crate::expect::define::define;
 use crate::expect::metrics::Comparison;
 use crate::expect::periods::Periods;
 use crate::expect::progress::{describe_finality, describe_progress};
 use crate::expect::readings::{Occurrence, Readings, predicate_of, tested_at_end};
 use crate::expect::rule::Decision;
-use crate::expect::series::SeriesFeed;
+use crate::expect::series::{SeriesFeed, find_gap_in_run};
 use crate::expect::window::{Missing, Observation, Source, find_stall_in_scope, met_after_fault};
 use crate::ledger::Subject;
 use crate::text::join_list;
@@ -131,6 +133,11 @@ impl Source for NodeCondition {
         let Some(node_id) = subject else {
             return Missing::Unexplained;
         };
+        if let Some(gap) = find_gap_in_run(view, &self.expect, node_id) {
+            let name = view.nodes[node_id].name();
+            let reason = format!("{name} was not measured for {} of the run", format_duration(gap));
+            return Missing::Explained(Decision::Unobserved(subject, reason));
+        }
         let began = view.steps.began(&view.run, self.step);
         match self.readings.failure(node_id) {
             Some((RpcFailure::PortForward | RpcFailure::Opening, _)) => {
@@ -286,7 +293,7 @@ impl Source for NodeCondition {
         };
         Decision::Failed {
             node,
-            when,
+            when: self.explain_window(view, when),
             symptom: self.refine_symptom(view, symptom),
         }
     }
@@ -301,6 +308,23 @@ impl NodeCondition {
             periods: Periods::default(),
             feed: (expect.condition.builtin_series()).map(|series| SeriesFeed::new(series, step)),
             balances: Balances::default(),
+        }
+    }
+
+    /// Adds to the text of the window, `when`, what a reader would not expect of the condition's source.
+    fn explain_window(&self, view: &View, when: String) -> String {
+        let Condition::Series(tested) = &self.expect.condition else {
+            return when;
+        };
+        match tested.series {
+            _ if self.expect.covers_run() => "since the network became ready".to_owned(),
+            Series::Counter(Counter::LogLines(_)) if self.expect.window != Window::Never => {
+                format!("{when}, counted since the last step that is not an expectation began")
+            }
+            Series::Builtin(BuiltinSeries::Peers) if tested.upper_bound().is_some() && are_links_cut(view) => {
+                format!("{when}; a cut link is silent, so a node counts the peer until its own timeout has expired")
+            }
+            _ => when,
         }
     }
 
@@ -417,6 +441,9 @@ impl NodeCondition {
             }
             Condition::Series(condition) if let Some(feed) = &self.feed => {
                 let observation = feed.read(view, condition, node, &self.readings)?;
+                if observation.truth == ConditionState::Holds && find_gap_in_run(view, &self.expect, node).is_some() {
+                    return None;
+                }
                 if !condition.test.same {
                     return Some(observation);
                 }

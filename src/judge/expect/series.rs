@@ -5,13 +5,14 @@ use trialnet_model::codes::FindingCode;
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{Query, Record};
 use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, to_f64};
-use trialnet_model::{Expect, Ms};
+use trialnet_model::{Condition, Expect, Ms};
 
 use crate::condition_state::ConditionState;
 use crate::expect::readings::{Occurrence, Readings};
 use crate::expect::window::Observation;
 use crate::view::View;
 use crate::view::nodes::NodeId;
+use crate::view::nodes::polls::MAX_GAP;
 use crate::view::series::{Owner, SeriesKind, seconds};
 
 /// Returns the code of a failed expectation on a series.
@@ -67,7 +68,12 @@ impl SeriesFeed {
             if point.series.kind != SeriesKind::Builtin(self.series) || point.at <= began {
                 continue;
             }
-            let Some(value) = point.value else { continue };
+            let Some(mut value) = point.value else { continue };
+            if let Some(tested) = tested_over_run(expect)
+                && let Some(of_run) = view.series.statistic_of_run(point.series, tested.statistic)
+            {
+                value = of_run;
+            }
             let subject = match point.series.owner {
                 Owner::Node(node) => Some(node),
                 Owner::Network | Owner::Load(_) => None,
@@ -170,6 +176,20 @@ impl SeriesFeed {
             readings.add(None, expect, &to_reading(longest), once_now(view));
         }
     }
+}
+
+/// Returns the condition of `expect`, if its statistic covers the run so far.
+fn tested_over_run(expect: &Expect) -> Option<&SeriesCondition> {
+    match &expect.condition {
+        Condition::Series(tested) if tested.covers_run(expect.window) => Some(tested),
+        _ => None,
+    }
+}
+
+/// Returns the length of a gap in the values of `node` that may hide a violation of a statistic of the run so far.
+pub(super) fn find_gap_in_run(view: &View, expect: &Expect, node: NodeId) -> Option<Ms> {
+    let gap = view.series.longest_gap(tested_over_run(expect)?.builtin()?, node);
+    (gap > MAX_GAP).then_some(gap)
 }
 
 /// Returns a value as a reading. A whole number has no decimal point.

@@ -461,6 +461,18 @@ fn a_value_that_no_other_node_shares_is_never_the_same() {
 }
 
 #[test]
+fn a_step_in_a_partition_without_a_quorum_checks_all_nodes() {
+    let mut plan = plan(4);
+    let split = plan.with_split("split", &[&[0, 1], &[2, 3]]);
+    let step = plan.with_expect(sample::version_is("2"), None, Window::Now);
+    let mut sim = Sim::up(&plan);
+    sim.inject(split);
+    sim.live = false;
+    let outcome = sim.expect(step, 2200);
+    assert_matches!(&outcome, StepOutcome::Failed(text) if text.contains("validator-0") && text.contains("validator-3"));
+}
+
+#[test]
 fn a_step_without_any_node_to_check_is_inconclusive() {
     let mut plan = plan(4);
     let pause = plan.with_fault("p", sample::PAUSE, &[0, 1, 2, 3], FaultDuration::UntilHealed);

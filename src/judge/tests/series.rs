@@ -167,3 +167,38 @@ fn a_node_is_tested_on_its_time_without_a_fault_if_that_is_most_of_the_window() 
         assert_eq!(sim.findings.len(), usize::from(is_reported));
     }
 }
+
+/// Measures the memory for ten seconds, and then expects its maximum so far to be at most 100 MiB.
+fn bound_peak_afterwards(memory: impl Fn(u64, usize) -> Option<f64>) -> (Verdict, Option<String>) {
+    let mut plan = plan(4);
+    let tested = SeriesCondition {
+        series: Series::Builtin(BuiltinSeries::Memory),
+        statistic: Statistic::Max,
+        test: Predicate {
+            at_most: Some((100.0 * MIB).into()),
+            ..Predicate::default()
+        },
+    };
+    let step = plan.with_expect(Condition::Series(tested.into()), None, Window::Now);
+    let mut sim = Sim::up(&plan);
+    for second in 0..17 {
+        if second == 10 {
+            sim.began(step);
+        }
+        measure(&mut sim, |i| memory(second, i));
+    }
+    sim.ended(step);
+    let report = sim.finish();
+    let node = report.findings.first().and_then(|finding| finding.node.as_ref());
+    (report.verdict, node.map(String::from))
+}
+
+#[test]
+fn a_maximum_without_a_window_covers_the_run_so_far() {
+    let node = Some("validator-2".to_owned());
+    assert_eq!(bound_peak_afterwards(|_, _| Some(50.0)), (Verdict::Passed, None));
+    let peak = |second, i| Some(if (second, i) == (4, 2) { 500.0 } else { 50.0 });
+    assert_eq!(bound_peak_afterwards(peak), (Verdict::ExpectationFailed, node.clone()));
+    let gap = |second, i| (i != 2 || !(2..7).contains(&second)).then_some(50.0);
+    assert_eq!(bound_peak_afterwards(gap), (Verdict::Inconclusive, node));
+}

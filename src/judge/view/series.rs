@@ -71,7 +71,17 @@ pub(crate) struct SeriesTracks {
     new_points: Vec<Point>,
     /// The statistics since the network became ready.
     statistics: BTreeMap<SeriesId, Statistics>,
+    /// How completely each node's usage has been measured since the network became ready.
+    coverage: BTreeMap<SeriesId, Coverage>,
     pub(crate) block_times: BlockTimes,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Coverage {
+    /// The time of the latest value.
+    latest: Ms,
+    /// The longest time for which the node has run without a value.
+    longest_gap: Ms,
 }
 
 impl SeriesTracks {
@@ -174,8 +184,32 @@ impl SeriesTracks {
     fn add_usage(&mut self, view: &View, series: BuiltinSeries, at: Ms, values: &BTreeMap<NodeName, f64>) {
         let kind = SeriesKind::Builtin(series);
         for node in view.nodes.iter() {
-            self.push_optional(kind, node.id(), at, values.get(node.name()).copied());
+            let value = values.get(node.name()).copied();
+            self.push_optional(kind, node.id(), at, value);
+            if value.is_some()
+                && let Some(ready) = view.run.ready()
+            {
+                let owner = Owner::Node(node.id());
+                let coverage = self.coverage.entry(SeriesId { kind, owner }).or_default();
+                let since = coverage.latest.max(ready).max(node.process().started_at());
+                coverage.longest_gap = coverage.longest_gap.max(at.since(since));
+                coverage.latest = at;
+            }
         }
+    }
+
+    /// Returns a statistic of all values since the network became ready.
+    pub(crate) fn statistic_of_run(&self, series: SeriesId, statistic: Statistic) -> Option<f64> {
+        self.statistics.get(&series)?.get(statistic)
+    }
+
+    /// Returns the longest time for which `node` has run without a value of a series of its usage.
+    pub(crate) fn longest_gap(&self, series: BuiltinSeries, node: NodeId) -> Ms {
+        let id = SeriesId {
+            kind: SeriesKind::Builtin(series),
+            owner: Owner::Node(node),
+        };
+        self.coverage.get(&id).map_or_default(|coverage| coverage.longest_gap)
     }
 
     /// Adds the totals of every node that is a validator, or was one.

@@ -58,6 +58,12 @@ impl Expect {
             && self.window != Window::Never
     }
 
+    /// Returns whether the expectation tests a statistic that [covers the run so far](SeriesCondition::covers_run).
+    #[must_use]
+    pub fn covers_run(&self) -> bool {
+        matches!(&self.condition, Condition::Series(tested) if tested.covers_run(self.window))
+    }
+
     /// Returns the nodes on which the judge evaluates the expectation.
     #[must_use]
     pub fn scope(&self) -> ExpectScope<'_> {

@@ -64,10 +64,8 @@ const GUESSES: &[(&[&str], &str)] = &[
         &["catch_up", "catchup", "caught_up", "sync", "synced", "recovered"],
         "recovery",
     ),
-    (
-        &["usage", "memory", "cpu", "disk", "data_size", "round", "rounds"],
-        "series",
-    ),
+    (&["usage", "round", "rounds"], "series"),
+    (&["disk", "disk_usage"], "data_size"),
     (&["query", "value", "http"], "rpc"),
     (&["stat", "aggregate"], "statistic"),
     (&["includes", "has"], "contains"),

@@ -28,6 +28,7 @@ mod series;
 mod subscription;
 mod throughput;
 mod tx;
+mod usage;
 mod validators;
 mod version;
 

@@ -24,9 +24,9 @@ const WINDOWS: [&str; 3] = ["within", "for", "never"];
 const VALUES: [(&str, &str); 14] = [
     ("nodes", "[['validator-1', 'validator-2']]"),
     ("node", "['validator-1']"),
-    ("equals", "[2, 4, 0, '0.1.0', '2s', '100%']"),
-    ("at_least", "[2, '2s', '90%']"),
-    ("at_most", "[2, 4, 0, '2s']"),
+    ("equals", "[2, 4, 0, '0.1.0', '2s', '100%', '2MiB']"),
+    ("at_least", "[2, '2s', '90%', '2MiB']"),
+    ("at_most", "[2, 4, 0, '2s', '2MiB']"),
     ("contains", "['1']"),
     ("matches", "['^0']"),
     ("same", "[true]"),

@@ -406,7 +406,7 @@ pub(super) fn require_up(
         let Fault { id, keyword, .. } = &tracked.fault;
         let name = net.name(node);
         let message = format!("`{name}` is down: the {keyword} fault `{id}` has not been healed");
-        let help = format!("heal it first (`heal = [\"{id}\"]`), or exclude the node with \"!{name}\"");
+        let help = format!("`heal = [\"{id}\"]` brings it back; or exclude the node with \"!{name}\"");
         let label = format!("`{name}` is down here");
         return out.reject(code::ALREADY_DOWN, span, message, &label, help);
     }

@@ -206,9 +206,7 @@ impl ExpectStep<'_, '_> {
         if !self.ctx.has_parse_error
             && let Some((message, help)) = self.find_wrong_window(&tested, window)
         {
-            return self
-                .out
-                .reject(code::BOUNDS, &self.ctx.key, message, "wrong window", help);
+            return self.out.reject(code::BOUNDS, &self.span, message, "wrong window", help);
         }
         Some(action)
     }
@@ -300,6 +298,7 @@ impl ExpectStep<'_, '_> {
                 format!("{subject} would ignore most blocks"),
                 "use `statistic = \"max\"`, or a percentile".to_owned(),
             )),
+            _ if tested.covers_run(window) => None,
             Window::For(time) if !needs_period || time >= least => None,
             _ if needs_period => Some((
                 format!("{subject} needs a period with several values"),
