@@ -8,8 +8,8 @@ use trialnet_secrets as secrets;
 
 use crate::text;
 
-/// Returns a reference to the file at the absolute `path`, from which `text` has been read. The credentials in it become
-/// secrets of this process.
+/// Returns a reference to the file at the absolute `path`, from which `text` has been read. The credentials in it
+/// become secrets of this process.
 #[must_use]
 pub fn refer_to(path: &Path, text: &str) -> TemplateText {
     secrets::add_file(path, text.as_bytes());

@@ -183,8 +183,8 @@ impl SeriesCondition {
         }
     }
 
-    /// Returns whether the statistic is that of all values since the network became ready. That is the meaning of a step
-    /// without a window, for the series that are measured every second whatever the steps are.
+    /// Returns whether the statistic is that of all values since the network became ready. That is the meaning of a
+    /// step without a window, for the series that are measured every second whatever the steps are.
     #[must_use]
     pub fn covers_run(&self, window: Window) -> bool {
         window == Window::Now

@@ -183,11 +183,12 @@ fn a_pod_that_restarts_without_most_of_its_blocks_does_not_blame_the_chain() {
         if is_attached {
             plan.network.attach = attached_plan().0.network.attach;
         }
+        let kill = plan.with_fault("kill", sample::KILL, &[0], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
         sim.sample(0, 20);
         sim.at += 1;
-        sim.exited(0, true);
-        sim.started(0, 2);
+        sim.kill(kill, 0);
+        sim.restart("kill", 0);
         sim.sample(0, 20 - lost);
         let report = sim.tear_down();
         let codes = report.findings.iter().map(|finding| finding.code.as_str());

@@ -469,7 +469,7 @@ fn a_step_in_a_partition_without_a_quorum_checks_all_nodes() {
     sim.inject(split);
     sim.live = false;
     let outcome = sim.expect(step, 2200);
-    assert_matches!(&outcome, StepOutcome::Failed(text) if text.contains("validator-0") && text.contains("validator-3"));
+    assert_matches!(&outcome, StepOutcome::Failed(text) if text.matches("validator-").count() == 4);
 }
 
 #[test]

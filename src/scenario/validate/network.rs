@@ -295,7 +295,7 @@ fn validate_app(net: &CheckedNetwork, app: &At<raw::App>, out: &mut Reporter<'_>
         require_executable(code::APP, &executable, "the application", &app.key, out);
         let uses_socket = net
             .chain
-            .is_none_or(|chain| chain.configuration().app_uses_socket(&net.plan.network));
+            .is_some_and(|chain| chain.configuration().app_uses_socket(&net.plan.network));
         if uses_socket && !Templates::of_json(serde_json::json!(app.args.value())).read("socket") {
             let message = "the application's `args` do not include its socket path";
             let help = out.key_hint(net.chain, "app.args");
