@@ -51,6 +51,8 @@ pub(crate) enum Cause {
     HeldSync,
     /// Trialnet has killed a node before it had shut down. The condition ends when the node has a block again.
     ForcedKill,
+    /// One of the user's pods has restarted without its data directory.
+    LostDirectory,
     /// The host could not execute a node's binary.
     CannotExecute,
     /// A service has exited.
@@ -81,6 +83,7 @@ impl Excuse {
             | Cause::LateRestart
             | Cause::HeldSync
             | Cause::ForcedKill
+            | Cause::LostDirectory
             | Cause::UnreadSigners
             | Cause::UndecidedBranch => Class::Inconclusive,
             Cause::Exhaustion
@@ -155,6 +158,12 @@ impl Excuse {
                 }
                 _ => false,
             },
+            // A validator without its signing state may sign or build the same heights again.
+            Cause::LostDirectory => {
+                draft.class < Class::Infrastructure
+                    && draft.code != FindingCode::DeployNoVolume
+                    && draft.detected >= self.from
+            }
             Cause::UndecidedBranch => is_recovery,
             Cause::UnreadSigners => {
                 is_recovery
@@ -223,6 +232,17 @@ impl Excuses {
                 }
             }
             _ => {}
+        }
+        if let Some(node) = view.find_lost_directory()
+            && self.listed.iter().all(|excuse| excuse.cause != Cause::LostDirectory)
+        {
+            self.listed.push(Excuse {
+                cause: Cause::LostDirectory,
+                description: format!("{} has restarted without its data", view.nodes[node].name()),
+                nodes: vec![node],
+                from: view.run.now(),
+                until: None,
+            });
         }
         if let Some(node) = find_failed_execution(view, record) {
             self.listed.push(Excuse {

@@ -26,6 +26,7 @@ pub(crate) mod faults;
 mod inputs;
 pub(crate) mod load;
 pub(crate) mod logs;
+mod lost_blocks;
 mod membership;
 pub(crate) mod nodes;
 mod participation;

@@ -278,3 +278,23 @@ fn describe_closing_checks(report: &Report) -> Option<String> {
     ];
     Some(parts.iter().flatten().join("; ")).filter(|text| !text.is_empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use trialnet_model::{FaultDuration, Targets};
+    use trialnet_testutil::sample;
+
+    use super::*;
+
+    #[test]
+    fn the_removal_of_a_pod_is_not_called_a_kill() {
+        for (disruption, noun) in [
+            (sample::KILL, "kill"),
+            (sample::remove_pod(Removal::Force), "deletion"),
+            (sample::remove_pod(Removal::Evict), "eviction"),
+        ] {
+            let fault = sample::fault("a", disruption, Targets::Nodes(Vec::new()), FaultDuration::Immediate);
+            assert_eq!(name_kind(&fault), noun);
+        }
+    }
+}

@@ -115,6 +115,7 @@ fn with_request_as_sent(mut condition: Condition, variables: &Variables) -> Cond
     if let Condition::Response(query, _) | Condition::ServiceResponse(_, query, _) = &mut condition {
         match &mut query.request.operation {
             Operation::Http { path, .. } if let Ok(sent) = variables.render(path) => *path = sent,
+            Operation::JsonRpc { params, .. } if let Ok(sent) = variables.render_json(params) => *params = sent,
             Operation::Command { command, .. } if let Ok(args) = variables.render_args(command) => {
                 *command = CommandLine::List(args);
             }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use trialnet_model::codes::FindingCode;
 use trialnet_model::plan::command::Place;
 use trialnet_model::record::{Record, RpcFailure, Sample};
-use trialnet_model::{Action, Capability, Invariant};
+use trialnet_model::{Action, Invariant};
 
 use crate::check::{Check, CheckId};
 use crate::checks::responses::each_polled_node;
@@ -78,19 +78,12 @@ impl HeightRegression {
 fn find_regression(view: &View, node_id: NodeId, sample: &Sample) -> Option<DraftFinding> {
     let node = &view.nodes[node_id];
     let floor = node.data().floor();
-    let max_decrease = view
-        .chain
-        .net()
-        .consensus
-        .max_height_decrease(view.chain.finality_depth());
-    let least = floor
-        .saturating_sub(max_decrease)
-        .min(node.polls().finalized().unwrap_or(u64::MAX));
+    let least = view.least_height(node_id);
     // A poll from before a wipe is about data that is gone.
     if sample.height >= least || sample.sent < node.data().wiped() {
         return None;
     }
-    if has_restarted_without_data(view, node_id, sample) {
+    if view.find_lost_directory().is_some() {
         let expected = format!("the node keeps its {floor} blocks when its container is replaced");
         let observed = format!(
             "it has restarted at height {}; check that its data directory is on a persistent volume",
@@ -120,21 +113,6 @@ fn find_regression(view: &View, node_id: NodeId, sample: &Sample) -> Option<Draf
         DraftFinding::new(FindingCode::SafetyHeightRegression, sample.sent, expected, observed)
             .at_height(sample.height),
     )
-}
-
-/// Whether a node in one of the user's pods has restarted without most of its blocks. Trialnet does not know on which
-/// volume such a node writes. A node that fails to flush loses its last blocks, whereas one that has lost its directory
-/// syncs from the first, and may have some again when it is polled.
-fn has_restarted_without_data(view: &View, node: NodeId, sample: &Sample) -> bool {
-    let plan = view.run.plan();
-    let node = &view.nodes[node];
-    if plan.node_has(node.name(), Capability::KnownSpec) {
-        return false;
-    }
-    // The record of the start may follow the first response of the new process.
-    let has_restarted = node.process().has_exited() || node.process().started_at() >= node.polls().grew();
-    let first = plan.network.initial_height.unwrap_or(1);
-    has_restarted && sample.height.saturating_sub(first) < node.data().floor().saturating_sub(first) / 2
 }
 
 /// Returns the last `run` step that began in `node` between its last block and the latest start of its process.

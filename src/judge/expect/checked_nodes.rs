@@ -29,6 +29,13 @@ fn unaffected_nodes(view: &View, expect: &Expect) -> Vec<NodeId> {
     if forbids_line(expect) {
         return nodes;
     }
+    // A node's past values count, whatever has become of it. It may have been killed before its first.
+    if expect.covers_run()
+        && let Some(series) = expect.condition.builtin_series()
+    {
+        nodes.retain(|node| !view.nodes[*node].process().has_exited() || view.series.has_values(series, *node));
+        return nodes;
+    }
     // Nodes that are only slowed down are checked too, except for lag when unaffected nodes exist.
     if expect.condition.builtin_series() == Some(BuiltinSeries::Lag) {
         let mut free = nodes.clone();

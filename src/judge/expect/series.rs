@@ -4,7 +4,7 @@
 use trialnet_model::codes::FindingCode;
 use trialnet_model::record::reading::Reading;
 use trialnet_model::record::{Query, Record};
-use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, to_f64};
+use trialnet_model::series::{BuiltinSeries, Series, SeriesCondition, Statistic, to_f64};
 use trialnet_model::{Condition, Expect, Ms};
 
 use crate::condition_state::ConditionState;
@@ -46,6 +46,10 @@ impl SeriesFeed {
 
     /// Adds the values that `record` has given the series, if they are from the time of the step.
     pub(super) fn observe(&mut self, view: &View, record: &Record, expect: &Expect, readings: &mut Readings) {
+        if let Some(tested) = tested_over_run(expect) {
+            self.add_statistics_of_run(view, expect, tested.statistic, readings);
+            return;
+        }
         let began = view.steps.began(&view.run, self.step);
         let received = view.run.now();
         // A block's participants are read only after the next block.
@@ -68,12 +72,7 @@ impl SeriesFeed {
             if point.series.kind != SeriesKind::Builtin(self.series) || point.at <= began {
                 continue;
             }
-            let Some(mut value) = point.value else { continue };
-            if let Some(tested) = tested_over_run(expect)
-                && let Some(of_run) = view.series.statistic_of_run(point.series, tested.statistic)
-            {
-                value = of_run;
-            }
+            let Some(value) = point.value else { continue };
             let subject = match point.series.owner {
                 Owner::Node(node) => Some(node),
                 Owner::Network | Owner::Load(_) => None,
@@ -89,6 +88,25 @@ impl SeriesFeed {
                 count: point.count,
             };
             readings.add(subject, expect, &to_reading(value), occurrence);
+        }
+    }
+
+    /// Adds the statistic of the run so far for each node that has just been measured, or that is down.
+    fn add_statistics_of_run(&self, view: &View, expect: &Expect, statistic: Statistic, readings: &mut Readings) {
+        let mut nodes = view.nodes.ids_where(|node| view.nodes[node].process().has_exited());
+        for point in view.new_points() {
+            if let Owner::Node(node) = point.series.owner
+                && point.series.builtin() == Some(self.series)
+                && point.value.is_some()
+            {
+                nodes.push(node);
+            }
+        }
+        for node in nodes {
+            if let Some(value) = view.series.statistic_of_run(self.series, node, statistic) {
+                readings.restart(Some(node));
+                readings.add(Some(node), expect, &to_reading(value), once_now(view));
+            }
         }
     }
 

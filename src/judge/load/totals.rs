@@ -87,7 +87,7 @@ impl LoadView<'_> {
             (totals.refused, "refused"),
             (totals.unanswered(), "not answered"),
             (commits.failed, "failed in their blocks"),
-            (totals.accepted.saturating_sub(commits.included()), "in no block"),
+            (totals.accepted.saturating_sub(commits.included()), "pending"),
         ] {
             if count > 0 {
                 parts.push(format!("{count} {fate}"));

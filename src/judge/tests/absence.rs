@@ -138,7 +138,7 @@ fn missing_old_blocks_after_a_disk_fault_are_pruned_only_if_another_node_prunes(
         for node in names(pruning) {
             let (query, below) = (Query::Headers, 4);
             sim.push(Record::Pruned {
-                node: node,
+                node,
                 query,
                 below,
                 answer: PrunedAnswer::NotFound,

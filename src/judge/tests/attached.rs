@@ -81,7 +81,7 @@ fn a_chain_with_unknown_topology_may_halt_under_a_cut() {
         let mut sim = Sim::up(&plan);
         for node in names(&[0, 1, 2, 3]) {
             sim.push(Record::Peers {
-                node: node,
+                node,
                 sent: Ms(sim.at),
                 count: peers,
                 names: Vec::new(),
@@ -104,7 +104,7 @@ fn a_node_that_is_not_started_is_not_a_missing_peer() {
     let mut sim = Sim::up(&plan);
     for node in names(&[0, 1, 2]) {
         sim.push(Record::Peers {
-            node: node,
+            node,
             sent: Ms(sim.at),
             count: 2,
             names: Vec::new(),
@@ -123,7 +123,7 @@ fn a_chain_must_progress_once_its_nodes_report_a_full_mesh() {
     sim.live = false;
     for node in names(&[0, 1, 2, 3]) {
         sim.push(Record::Peers {
-            node: node,
+            node,
             sent: Ms(sim.at),
             count: 3,
             names: Vec::new(),
@@ -195,4 +195,21 @@ fn a_pod_that_restarts_without_most_of_its_blocks_does_not_blame_the_chain() {
         let about_data = codes.filter(|code| code.starts_with("safety/") || code.starts_with("deploy/"));
         assert_eq!(about_data.collect::<Vec<_>>(), [code], "{:#?}", report.findings);
     }
+}
+
+#[test]
+fn a_pod_without_its_data_is_not_blamed_for_the_blocks_that_it_builds_again() {
+    let (mut plan, _) = attached_plan();
+    let kill = plan.with_fault("kill", sample::KILL, &[0], FaultDuration::UntilHealed);
+    let mut sim = Sim::up(&plan);
+    sim.sample(0, 20);
+    sim.header(0, 2, "first", "");
+    sim.at += 1;
+    sim.kill(kill, 0);
+    sim.restart("kill", 0);
+    sim.sample(0, 3);
+    sim.header(0, 2, "second", "");
+    let report = sim.tear_down();
+    assert_eq!(report.verdict, Class::ExpectationFailed, "{:#?}", report.findings);
+    assert_eq!(report.findings[0].code, "deploy/no-volume");
 }

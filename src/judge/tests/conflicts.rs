@@ -205,11 +205,7 @@ fn two_nodes_are_enough_to_compare() {
             has_evidence: false,
         };
         let (sent, headers) = (Ms(sim.at), vec![header]);
-        sim.push(Record::Headers {
-            node: node,
-            sent,
-            headers,
-        });
+        sim.push(Record::Headers { node, sent, headers });
     }
     sim.run(1000);
     assert_passed(&sim.finish());

@@ -281,7 +281,7 @@ fn lag_peers_version_and_restarts() {
                 let (outcome, report) = run_expectation(&plan, 3000, |sim| {
                     for node in names(&[0, 1, 2, 3]) {
                         sim.push(Record::Peers {
-                            node: node,
+                            node,
                             sent: Ms(sim.at),
                             count: 3,
                             names: Vec::new(),
@@ -316,7 +316,7 @@ fn validators_as_the_nodes_report_them() {
         let (outcome, report) = run_expectation(&plan, 2200, |sim| {
             for node in names(&[0, 1, 2, 3]) {
                 sim.push(Record::Validators {
-                    node: node,
+                    node,
                     sent: Ms(sim.at),
                     height: 1,
                     powers: powers.clone(),

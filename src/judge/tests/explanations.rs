@@ -285,10 +285,9 @@ fn a_step_that_did_not_succeed_shows_what_was_observed() {
 fn a_failed_change_of_validators_shows_the_part_that_took_effect() {
     use trialnet_model::plan::membership::{ChangeMethod, Membership, PowerChange};
 
-    let changes = names(&[1, 2]).into_iter().map(|validator| PowerChange {
-        validator: validator,
-        power: 0,
-    });
+    let changes = names(&[1, 2])
+        .into_iter()
+        .map(|validator| PowerChange { validator, power: 0 });
     let membership = Membership {
         id: "m".into(),
         by: ChangeMethod::Jail,

@@ -23,7 +23,7 @@ fn with_inputs(generation: Generation) -> Sim {
 
 fn record(sim: &mut Sim, i: usize, event: InputEvent) {
     let node = names(&[i]).remove(0);
-    sim.push(Record::Input { node: node, event });
+    sim.push(Record::Input { node, event });
 }
 
 fn answer_reads(sim: &mut Sim, count: u64) {

@@ -426,7 +426,7 @@ fn a_validator_change_changes_the_quorum() {
     assert_eq!(sim.judge.view().quorum_height(), 4);
     for node in names(&[0, 1]) {
         sim.push(Record::Validators {
-            node: node,
+            node,
             sent: Ms(sim.at),
             height: 5,
             powers: set([100, 100, 10, 10]),

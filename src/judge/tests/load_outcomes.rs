@@ -258,7 +258,7 @@ fn a_load_is_described_by_what_has_happened_to_its_transactions() {
     for node in names(&[0, 1]) {
         load.sim.push(Record::CommitsRechecked {
             id: "l".into(),
-            node: node,
+            node,
             confirmed: 3,
             lost: Vec::new(),
             pruned: 0,

@@ -1,5 +1,7 @@
 //! `expect.series` on the built-in series: a pass, a failure and missing evidence.
 
+use std::assert_matches;
+
 use trialnet_model::record::reading::Predicate;
 use trialnet_model::series::{Series, SeriesCondition, Statistic};
 
@@ -168,18 +170,22 @@ fn a_node_is_tested_on_its_time_without_a_fault_if_that_is_most_of_the_window() 
     }
 }
 
-/// Measures the memory for ten seconds, and then expects its maximum so far to be at most 100 MiB.
-fn bound_peak_afterwards(memory: impl Fn(u64, usize) -> Option<f64>) -> (Verdict, Option<String>) {
-    let mut plan = plan(4);
+fn memory_peak_is_at_most(mebibytes: f64) -> Condition {
     let tested = SeriesCondition {
         series: Series::Builtin(BuiltinSeries::Memory),
         statistic: Statistic::Max,
         test: Predicate {
-            at_most: Some((100.0 * MIB).into()),
+            at_most: Some((mebibytes * MIB).into()),
             ..Predicate::default()
         },
     };
-    let step = plan.with_expect(Condition::Series(tested.into()), None, Window::Now);
+    Condition::Series(tested.into())
+}
+
+/// Measures the memory for ten seconds, and then expects its maximum so far to be at most 100 MiB.
+fn bound_peak_afterwards(memory: impl Fn(u64, usize) -> Option<f64>) -> (Verdict, Option<String>) {
+    let mut plan = plan(4);
+    let step = plan.with_expect(memory_peak_is_at_most(100.0), None, Window::Now);
     let mut sim = Sim::up(&plan);
     for second in 0..17 {
         if second == 10 {
@@ -191,6 +197,19 @@ fn bound_peak_afterwards(memory: impl Fn(u64, usize) -> Option<f64>) -> (Verdict
     let report = sim.finish();
     let node = report.findings.first().and_then(|finding| finding.node.as_ref());
     (report.verdict, node.map(String::from))
+}
+
+#[test]
+fn the_peak_of_a_node_counts_after_its_kill() {
+    let mut plan = plan(4);
+    let kill = plan.with_fault("kill", sample::KILL, &[2], FaultDuration::UntilHealed);
+    let step = plan.with_expect(memory_peak_is_at_most(100.0), None, Window::Now);
+    let mut sim = Sim::up(&plan);
+    measure(&mut sim, |i| Some(if i == 2 { 500.0 } else { 50.0 }));
+    sim.kill(kill, 2);
+    sim.began(step);
+    measure(&mut sim, |i| (i != 2).then_some(50.0));
+    assert_matches!(sim.judge.step_outcome(step), StepOutcome::Failed(text) if text.contains("validator-2: 500 MiB"));
 }
 
 #[test]

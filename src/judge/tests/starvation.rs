@@ -9,7 +9,7 @@ pub(super) fn starve(sim: &mut Sim, nodes: &[usize], seconds: u64) {
         sim.run(1000);
         for node in names(nodes) {
             sim.push(Record::CpuWait {
-                node: node,
+                node,
                 component: "node".to_owned(),
                 wait: trialnet_model::record::CpuWait {
                     waited: Ms(800),

@@ -26,6 +26,13 @@ pub struct SeriesId {
 }
 
 impl SeriesId {
+    const fn of_node(series: BuiltinSeries, node: NodeId) -> Self {
+        Self {
+            kind: SeriesKind::Builtin(series),
+            owner: Owner::Node(node),
+        }
+    }
+
     /// Returns the series, unless it is a metric.
     #[must_use]
     pub const fn builtin(self) -> Option<BuiltinSeries> {
@@ -189,8 +196,7 @@ impl SeriesTracks {
             if value.is_some()
                 && let Some(ready) = view.run.ready()
             {
-                let owner = Owner::Node(node.id());
-                let coverage = self.coverage.entry(SeriesId { kind, owner }).or_default();
+                let coverage = self.coverage.entry(SeriesId::of_node(series, node.id())).or_default();
                 let since = coverage.latest.max(ready).max(node.process().started_at());
                 coverage.longest_gap = coverage.longest_gap.max(at.since(since));
                 coverage.latest = at;
@@ -198,18 +204,20 @@ impl SeriesTracks {
         }
     }
 
-    /// Returns a statistic of all values since the network became ready.
-    pub(crate) fn statistic_of_run(&self, series: SeriesId, statistic: Statistic) -> Option<f64> {
-        self.statistics.get(&series)?.get(statistic)
+    /// Returns a statistic of all values of `node` since the network became ready.
+    pub(crate) fn statistic_of_run(&self, series: BuiltinSeries, node: NodeId, statistic: Statistic) -> Option<f64> {
+        self.statistics.get(&SeriesId::of_node(series, node))?.get(statistic)
+    }
+
+    /// Returns whether a series of the usage of `node` has had a value since the network became ready.
+    pub(crate) fn has_values(&self, series: BuiltinSeries, node: NodeId) -> bool {
+        self.coverage.contains_key(&SeriesId::of_node(series, node))
     }
 
     /// Returns the longest time for which `node` has run without a value of a series of its usage.
     pub(crate) fn longest_gap(&self, series: BuiltinSeries, node: NodeId) -> Ms {
-        let id = SeriesId {
-            kind: SeriesKind::Builtin(series),
-            owner: Owner::Node(node),
-        };
-        self.coverage.get(&id).map_or_default(|coverage| coverage.longest_gap)
+        let coverage = self.coverage.get(&SeriesId::of_node(series, node));
+        coverage.map_or_default(|coverage| coverage.longest_gap)
     }
 
     /// Adds the totals of every node that is a validator, or was one.

@@ -745,6 +745,29 @@ mod tests {
     }
 
     #[test]
+    fn a_quota_without_a_status_does_not_reject_the_agents() {
+        let is_rejected = |reason: &str| {
+            let mut view = NamespaceView::default();
+            view.events.extend([watch::Event {
+                received: Instant::now(),
+                predates_run: false,
+                time: None,
+                warning: true,
+                kind: "DaemonSet".to_owned(),
+                name: "agents".to_owned(),
+                uid: String::new(),
+                container: String::new(),
+                reason: "FailedCreate".to_owned(),
+                message: format!("pods \"agents-x\" is forbidden: {reason}"),
+                count: 1,
+            }]);
+            pod_creation_error(&view, "agents").is_some()
+        };
+        assert!(is_rejected("exceeded quota: small"));
+        assert!(!is_rejected("status unknown for quota: small"));
+    }
+
+    #[test]
     fn a_pod_is_newly_started_once_when_its_containers_run() {
         let mut started = BTreeSet::new();
         assert!(newly_started(&view_of("", creating()), &mut started).is_empty());

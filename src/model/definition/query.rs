@@ -145,7 +145,7 @@ impl std::fmt::Display for Query {
         if let Operation::JsonRpc { params, .. } = &self.request.operation
             && params.as_array().is_none_or(|list| !list.is_empty())
         {
-            f.write_str(&crate::abbreviate(&params.to_string()))?;
+            write!(f, "{params}")?;
         }
         if !self.pointer.is_empty() {
             write!(f, "#{}", self.pointer)?;
@@ -432,6 +432,22 @@ impl Queries {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_query_shows_the_parameters_of_its_call() {
+        let show = |params: Value| {
+            let mut request = Request::get("rpc", "/");
+            request.operation = Operation::JsonRpc {
+                path: "/".to_owned(),
+                method: "get".to_owned(),
+                params,
+            };
+            let pointer = "/result".to_owned();
+            Query { request, pointer }.to_string()
+        };
+        assert_eq!(show(serde_json::json!(["a", 1])), r#"get["a",1]#/result"#);
+        assert_eq!(show(serde_json::json!([])), "get#/result");
+    }
 
     #[test]
     fn a_hung_send_is_detected_only_for_an_immediate_response_on_the_port_of_the_height() {

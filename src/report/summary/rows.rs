@@ -202,7 +202,7 @@ fn format_timeline(fault: &FaultReport) -> String {
         ));
     }
     if parts.is_empty() {
-        return "the fault had no observed effect".to_owned();
+        return "its effect was not verified".to_owned();
     }
     parts.join(", ")
 }

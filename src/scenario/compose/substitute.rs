@@ -28,7 +28,7 @@ const TEXT_KEYS: [&str; 8] = [
     "values",
 ];
 /// The other keys below which values are templates.
-const TEMPLATE_KEYS: [&str; 21] = [
+const TEMPLATE_KEYS: [&str; 22] = [
     "apply",
     "args",
     "command",
@@ -47,6 +47,7 @@ const TEMPLATE_KEYS: [&str; 21] = [
     "run",
     "set",
     "setup",
+    "subscription",
     "validator_id",
     "vars",
     "handshake",

@@ -295,7 +295,7 @@ fn a_validator_that_does_not_run_halts_the_chain() {
                 .zip([10, 10, 10, 10, 30])
                 .collect();
             sim.push(Record::Validators {
-                node: node,
+                node,
                 sent: Ms(sim.at),
                 height: 4,
                 powers,

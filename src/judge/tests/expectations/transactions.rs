@@ -345,11 +345,7 @@ fn a_state_synced_node_need_not_have_earlier_transactions() {
         let mut sim = Sim::up(&plan);
         let (node, hash) = ("validator-0".to_owned(), "AB".to_owned());
         let (height, code) = (1, 0);
-        let commits = (names(&[0, 1, 2, 3]).into_iter()).map(|node| TxEvent::Committed {
-            node: node,
-            height,
-            code,
-        });
+        let commits = (names(&[0, 1, 2, 3]).into_iter()).map(|node| TxEvent::Committed { node, height, code });
         for event in [TxEvent::Accepted {
             node: node.into(),
             hash,

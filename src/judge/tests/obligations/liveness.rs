@@ -51,10 +51,7 @@ fn a_silent_supervisor_is_reported_after_a_minute() {
 fn supervisors_are_not_blamed_when_no_port_forward_opens() {
     let mut sim = Sim::up(&plan(4));
     for (index, node) in names(&[0, 1, 2, 3]).into_iter().enumerate() {
-        sim.push(Record::Supervisor {
-            node: node,
-            responds: false,
-        });
+        sim.push(Record::Supervisor { node, responds: false });
         sim.mode[index] = Mode::Unreachable(RpcFailure::Opening);
     }
     sim.run(62_000);
@@ -163,10 +160,7 @@ fn a_crash_or_an_infrastructure_error_does_not_waive_the_recovery() {
 fn silent_supervisors_do_not_excuse_a_stall_of_responding_nodes() {
     let mut sim = Sim::up(&plan(4));
     for node in names(&[0, 1, 2, 3]) {
-        sim.push(Record::Supervisor {
-            node: node,
-            responds: false,
-        });
+        sim.push(Record::Supervisor { node, responds: false });
     }
     sim.live = false;
     sim.run(6000);

@@ -228,6 +228,10 @@ fn a_test_that_depends_on_the_times_of_the_readings_is_refused() {
             "restarts = { at_least = 1, within = '9s' }",
         ),
         (
+            "series = { name = 'height', at_most = 30, within = '9s' }",
+            "series = { name = 'height', at_least = 30, within = '9s' }",
+        ),
+        (
             "height = { at_most = 30, within = '9s' }",
             "height = { at_most = 30, for = '9s' }",
         ),
@@ -266,6 +270,7 @@ fn a_query_that_may_match_nothing_is_refused() {
         (r#"query = "tm.event='NewBlok'""#, "did you mean `NewBlock`"),
         (r#"query = "tm.event='Fork'", at_most = 0, for = "9s""#, "unknown event"),
         (r#"query = "tm.evnt='Tx'""#, "unknown key `tm.evnt`"),
+        (r#"query = "tm.event='Tx' AND tm.event='Vote'""#, "several events"),
         (r#"query = "tmevnt='Tx'", never = true"#, "names no event"),
         (
             r#"request = "subscribe", params.query = "event='Tx'", equals = 0, for = "9s""#,
@@ -277,6 +282,7 @@ fn a_query_that_may_match_nothing_is_refused() {
     }
     validate_keys(r#"query = "tx.height>5 AND tm.event = 'Tx'", at_most = 0, for = "9s""#).unwrap();
     validate_keys(r#"query = "tm.event='Fork'""#).unwrap();
+    validate_keys(r#"query = "tm.event='Tx' AND app.creator='{{ nodes[0].name }}'""#).unwrap();
 }
 
 #[test]

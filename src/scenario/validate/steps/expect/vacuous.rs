@@ -17,15 +17,20 @@ pub(super) fn detect_decided_at_once(expect: &Expect) -> Option<(String, String)
     let Window::Within(time) = expect.window else {
         return None;
     };
-    let (subject, bounds) = match &expect.condition {
-        Condition::Restarts(bounds) => ("the number of restarts", bounds),
-        Condition::Reorg(bounds) => ("the depth of the deepest reorg", bounds),
-        Condition::Height(bounds) if expect.nodes.is_none() => ("the quorum height", bounds),
+    let is_maximum = |bounds: &Bounds| bounds.at_least.unwrap_or(0) == 0;
+    let subject = match &expect.condition {
+        Condition::Restarts(bounds) if is_maximum(bounds) => "the number of restarts",
+        Condition::Reorg(bounds) if is_maximum(bounds) => "the depth of the deepest reorg",
+        // A step that names its nodes may wait for them to return without their data.
+        _ if expect.nodes.is_some() => return None,
+        Condition::Height(bounds) if is_maximum(bounds) => "the height",
+        Condition::Series(tested)
+            if is_level_of(tested, BuiltinSeries::Height) && tested.lower_bound().is_none() && !tested.test.same =>
+        {
+            "the height"
+        }
         _ => return None,
     };
-    if bounds.at_least.unwrap_or(0) > 0 {
-        return None;
-    }
     Some((
         format!("`within` has no meaning for a maximum of {subject}, which only grows: the step would end at once"),
         format!("write `for = \"{time}\"` to test the whole period"),
