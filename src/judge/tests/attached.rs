@@ -172,6 +172,14 @@ fn a_node_must_return_after_a_tolerated_pod_deletion() {
     assert_eq!(sim.tear_down().verdict, Verdict::LivenessFailed);
 }
 
+/// Lets the chain grow by twenty blocks, and then runs the step `kill` on validator-0 and heals it.
+fn kill_and_restart(sim: &mut Sim, kill: usize) {
+    sim.run(4000);
+    sim.kill(kill, 0);
+    sim.at += 1;
+    sim.restart("kill", 0);
+}
+
 #[test]
 fn a_pod_that_restarts_without_most_of_its_blocks_does_not_blame_the_chain() {
     for (is_attached, lost, code) in [
@@ -185,11 +193,8 @@ fn a_pod_that_restarts_without_most_of_its_blocks_does_not_blame_the_chain() {
         }
         let kill = plan.with_fault("kill", sample::KILL, &[0], FaultDuration::UntilHealed);
         let mut sim = Sim::up(&plan);
-        sim.sample(0, 20);
-        sim.at += 1;
-        sim.kill(kill, 0);
-        sim.restart("kill", 0);
-        sim.sample(0, 20 - lost);
+        kill_and_restart(&mut sim, kill);
+        sim.sample(0, sim.height[0] - lost);
         let report = sim.tear_down();
         let codes = report.findings.iter().map(|finding| finding.code.as_str());
         let about_data = codes.filter(|code| code.starts_with("safety/") || code.starts_with("deploy/"));
@@ -202,14 +207,11 @@ fn a_pod_without_its_data_is_not_blamed_for_the_blocks_that_it_builds_again() {
     let (mut plan, _) = attached_plan();
     let kill = plan.with_fault("kill", sample::KILL, &[0], FaultDuration::UntilHealed);
     let mut sim = Sim::up(&plan);
-    sim.sample(0, 20);
-    sim.header(0, 2, "first", "");
-    sim.at += 1;
-    sim.kill(kill, 0);
-    sim.restart("kill", 0);
+    kill_and_restart(&mut sim, kill);
+    sim.wrong_hashes.insert((0, 3), "built again".to_owned());
     sim.sample(0, 3);
-    sim.header(0, 2, "second", "");
     let report = sim.tear_down();
     assert_eq!(report.verdict, Class::ExpectationFailed, "{:#?}", report.findings);
     assert_eq!(report.findings[0].code, "deploy/no-volume");
+    assert!(report.findings[1].excuse.is_some(), "{:#?}", report.findings);
 }
