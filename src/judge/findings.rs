@@ -104,6 +104,16 @@ impl Findings {
         Some((entry.merge_into(&mut self.entries), excuse))
     }
 
+    /// Returns the `conflicts` between nodes that are not stored here, each with its excuse.
+    pub(crate) fn select_conflicts(&self, view: &View, mut conflicts: Vec<FindingEntry>) -> Vec<FindingEntry> {
+        // A node that has changed a value also conflicts with the others.
+        conflicts.retain(|entry| !self.has_same(&entry.draft));
+        for entry in &mut conflicts {
+            entry.excuse = self.excuses.find_listed(view, &entry.draft);
+        }
+        conflicts
+    }
+
     /// Whether something other than trialnet has removed a pod.
     pub(crate) fn has_lost_pod(&self, view: &View) -> bool {
         view.run.deleted_externally()

@@ -113,8 +113,8 @@ impl Judge {
         if declared_failures::is_undecided(&self.view) {
             return Vec::new();
         }
-        let mut new = self.checks.agreement.facts.take_new(&self.view);
-        new.retain(|entry| !self.ledger.findings().has_same(&entry.draft));
+        let conflicts = self.checks.agreement.facts.take_new(&self.view);
+        let mut new = self.ledger.findings().select_conflicts(&self.view, conflicts);
         new.extend(self.ledger.take_new_findings());
         new.iter().map(|entry| to_finding(&self.view, entry)).collect()
     }
@@ -155,9 +155,8 @@ impl Judge {
     /// Returns all findings so far.
     fn entries(&self) -> Vec<FindingEntry> {
         let mut entries: Vec<_> = self.ledger.findings().entries().cloned().collect();
-        // A node that has changed a value also conflicts with the others.
-        let conflicts = self.checks.agreement.facts.findings(&self.view).into_iter();
-        entries.extend(conflicts.filter(|entry| !self.ledger.findings().has_same(&entry.draft)));
+        let conflicts = self.checks.agreement.facts.findings(&self.view);
+        entries.extend(self.ledger.findings().select_conflicts(&self.view, conflicts));
         entries
     }
 

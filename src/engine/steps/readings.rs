@@ -15,7 +15,7 @@ use trialnet_model::{Action, Condition, Expect, Ms, NodeName, StepId, abbreviate
 use trialnet_rpc::prometheus::{read_metric, read_series};
 use trialnet_rpc::{Client, Connection, MAX_BODY, RpcError};
 use trialnet_tasks::join_all;
-use trialnet_template::Variables;
+use trialnet_template::{Variables, track_exposure};
 
 use super::counters::Counting;
 use super::failure::StepFailure;
@@ -110,19 +110,27 @@ fn render_condition(planned: &Condition, variables: &Variables) -> Result<Option
 }
 
 /// Renders the part of a condition's request that findings show. It stays a template if it differs between the nodes,
-/// or reads an earlier response.
+/// reads an earlier response, or would reveal a key.
 fn with_request_as_sent(mut condition: Condition, variables: &Variables) -> Condition {
     if let Condition::Response(query, _) | Condition::ServiceResponse(_, query, _) = &mut condition {
-        match &mut query.request.operation {
-            Operation::Http { path, .. } if let Ok(sent) = variables.render(path) => *path = sent,
-            Operation::JsonRpc { params, .. } if let Ok(sent) = variables.render_json(params) => *params = sent,
-            Operation::Command { command, .. } if let Ok(args) = variables.render_args(command) => {
-                *command = CommandLine::List(args);
-            }
-            _ => {}
+        let (sent, exposure) = track_exposure(|| render_shown_part(query.request.operation.clone(), variables));
+        if !exposure.has_secret {
+            query.request.operation = sent;
         }
     }
     condition
+}
+
+fn render_shown_part(mut operation: Operation, variables: &Variables) -> Operation {
+    match &mut operation {
+        Operation::Http { path, .. } if let Ok(sent) = variables.render(path) => *path = sent,
+        Operation::JsonRpc { params, .. } if let Ok(sent) = variables.render_json(params) => *params = sent,
+        Operation::Command { command, .. } if let Ok(args) = variables.render_args(command) => {
+            *command = CommandLine::List(args);
+        }
+        _ => {}
+    }
+    operation
 }
 
 /// Records the values of one node for a condition that [`render_condition`] has returned.
@@ -401,6 +409,26 @@ mod tests {
         ] {
             let expected = Reading::Missing(format!("nothing at {pointer} ({expected})"));
             assert_eq!(select_value(&response, pointer), expected);
+        }
+    }
+
+    #[test]
+    fn a_request_is_shown_as_it_was_sent_unless_it_has_a_key() {
+        let account = json!({ "address": "addr1", "private_key": trialnet_template::secret("5ec2e7") });
+        let variables = Variables::default().with("bob", &account);
+        for (path, shown) in [
+            ("/{{ bob.address }}", "/addr1"),
+            ("/{{ bob.private_key }}", "/{{ bob.private_key }}"),
+        ] {
+            let query = trialnet_model::definition::query::Query {
+                request: trialnet_model::definition::query::Request::get("rpc", path),
+                pointer: String::new(),
+            };
+            let planned = Condition::Response(query.into(), Box::default());
+            let Condition::Response(query, _) = with_request_as_sent(planned, &variables) else {
+                panic!("the kind of the condition has changed");
+            };
+            assert_eq!(query.to_string(), shown);
         }
     }
 

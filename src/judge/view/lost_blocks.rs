@@ -6,8 +6,8 @@ use crate::view::View;
 use crate::view::nodes::NodeId;
 
 impl View {
-    /// Returns the lowest height that `node` may report now. It is below the node's earlier height only if the chain can
-    /// drop blocks that are not final.
+    /// Returns the lowest height that `node` may report now. It is below the node's earlier height only if the chain
+    /// can drop blocks that are not final.
     pub(crate) fn least_height(&self, node: NodeId) -> u64 {
         let node = &self.nodes[node];
         let max_decrease = self
@@ -19,7 +19,7 @@ impl View {
         least.min(node.polls().finalized().unwrap_or(u64::MAX))
     }
 
-    /// Returns the node of the latest record, if that shows one of the user's pods restarted without most of its blocks.
+    /// Returns the node of the latest record, if it is in a user's pod and has restarted without most of its blocks.
     ///
     /// Trialnet does not know on which volume such a node writes. A node that fails to flush loses its last blocks,
     /// whereas one that has lost its directory starts from the first, and may have some again when it is polled.
@@ -38,8 +38,9 @@ impl View {
         }
         // The record of the start may follow the first response of the new process.
         let has_restarted = node.process().has_exited() || node.process().started_at() >= node.polls().grew();
-        let first = plan.network.initial_height.unwrap_or(1);
-        let has_lost_most = sample.height.saturating_sub(first) < node.data().floor().saturating_sub(first) / 2;
+        let base = plan.network.initial_height.unwrap_or(1).saturating_sub(1);
+        let had = node.data().floor().saturating_sub(base);
+        let has_lost_most = sample.height.saturating_sub(base) < had.div_ceil(2);
         (has_restarted && has_lost_most).then_some(id)
     }
 }

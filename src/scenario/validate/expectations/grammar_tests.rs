@@ -270,7 +270,7 @@ fn a_query_that_may_match_nothing_is_refused() {
         (r#"query = "tm.event='NewBlok'""#, "did you mean `NewBlock`"),
         (r#"query = "tm.event='Fork'", at_most = 0, for = "9s""#, "unknown event"),
         (r#"query = "tm.evnt='Tx'""#, "unknown key `tm.evnt`"),
-        (r#"query = "tm.event='Tx' AND tm.event='Vote'""#, "several events"),
+        (r#"query = "tm.event='Tx' AND tm.event CONTAINS 'x'""#, "several events"),
         (r#"query = "tmevnt='Tx'", never = true"#, "names no event"),
         (
             r#"request = "subscribe", params.query = "event='Tx'", equals = 0, for = "9s""#,
@@ -283,6 +283,20 @@ fn a_query_that_may_match_nothing_is_refused() {
     validate_keys(r#"query = "tx.height>5 AND tm.event = 'Tx'", at_most = 0, for = "9s""#).unwrap();
     validate_keys(r#"query = "tm.event='Fork'""#).unwrap();
     validate_keys(r#"query = "tm.event='Tx' AND app.creator='{{ nodes[0].name }}'""#).unwrap();
+}
+
+#[test]
+fn only_a_statistic_of_the_whole_run_can_name_a_node_that_is_down() {
+    let after_kill = |keys: &str| {
+        let steps = format!("[[steps]]\nkill = 'validator-1'\n[[steps]]\nexpect.memory = {{ nodes = 'all', {keys} }}");
+        validate(&parse_example(&steps))
+    };
+    after_kill("at_most = '1GiB'").unwrap();
+    assert!(
+        after_kill("at_most = '1GiB', for = '9s'")
+            .unwrap_err()
+            .contains("is down")
+    );
 }
 
 #[test]

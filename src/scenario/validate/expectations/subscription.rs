@@ -104,23 +104,23 @@ const EVENT_KEY: &str = "tm.event";
 /// be blamed on the node.
 fn check_event(step: &mut ExpectStep<'_, '_>, query: &At<&str>) -> Option<()> {
     let forbids_events = step.has_any(&["equals", "at_most", "same", "never"]);
-    let conditions = comet_equalities(query).filter(|(key, _)| strsim::damerau_levenshtein(key, EVENT_KEY) <= 1);
-    let (message, help) = match conditions.collect::<Vec<_>>()[..] {
-        [(EVENT_KEY, event)] if COMET_EVENTS.contains(&event) => return Some(()),
-        // A fork may have further events. To demand one is safe.
-        [(EVENT_KEY, event)] if forbids_events || nearest(event, &COMET_EVENTS).is_some() => {
-            (format!("unknown event '{event}'"), did_you_mean(event, COMET_EVENTS))
-        }
-        [] if forbids_events => (
-            "the query names no event, so a misspelled one would pass this test".to_owned(),
-            format!("begin it with a condition such as \"{EVENT_KEY}='Tx'\""),
-        ),
-        [(EVENT_KEY, _)] | [] => return Some(()),
-        [(key, _)] => (format!("unknown key `{key}`"), format!("write `{EVENT_KEY}`")),
-        [_, _, ..] => (
+    let condition = comet_equalities(query).find(|(key, _)| strsim::damerau_levenshtein(key, EVENT_KEY) <= 1);
+    let (message, help) = match condition {
+        _ if query.matches(EVENT_KEY).count() > 1 => (
             "the query names several events, but each event has one name".to_owned(),
             "use one step for each".to_owned(),
         ),
+        Some((EVENT_KEY, event)) if COMET_EVENTS.contains(&event) => return Some(()),
+        // A fork may have further events. To demand one is safe.
+        Some((EVENT_KEY, event)) if forbids_events || nearest(event, &COMET_EVENTS).is_some() => {
+            (format!("unknown event '{event}'"), did_you_mean(event, COMET_EVENTS))
+        }
+        None if forbids_events => (
+            "the query names no event, so a misspelled one would pass this test".to_owned(),
+            format!("begin it with a condition such as \"{EVENT_KEY}='Tx'\""),
+        ),
+        Some((EVENT_KEY, _)) | None => return Some(()),
+        Some((key, _)) => (format!("unknown key `{key}`"), format!("write `{EVENT_KEY}`")),
     };
     step.out
         .reject(code::QUERY, &query.at, message, "may match nothing", help)

@@ -48,6 +48,8 @@ pub(super) fn validate_fails_with(
     }
     let mut declarable = FindingCode::ALL.to_vec();
     declarable.retain(|code| code.class() < Class::Infrastructure && !LATE_CODES.contains(code));
+    // This ends the run, so no step could repair it.
+    declarable.retain(|code| *code != FindingCode::DeployNoVolume);
     let Some(found) = declarable.iter().find(|code| **code == declared.as_str()) else {
         let known: Vec<&str> = declarable.iter().map(|code| code.as_str()).collect();
         let help = nearest(declared, &known).map_or_else(

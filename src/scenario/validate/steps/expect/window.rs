@@ -30,14 +30,17 @@ impl ExpectStep<'_, '_> {
         let traits = condition.as_ref().map(Condition::traits);
         // A later step may bring a node back while this expectation is pending.
         let is_pending = ctx.background || window == Some(Window::Never);
+        let covers_run = match (&condition, window) {
+            (Some(Condition::Series(tested)), Some(window)) => tested.covers_run(window),
+            _ => false,
+        };
+        let needs_running = traits.is_some_and(|traits| traits.needs_running_nodes) && !is_pending && !covers_run;
         let selectable = Selectable {
             fault_nodes: true,
             services: traits.is_none_or(|traits| traits.applies_to_services),
         };
         let nodes = match &self.nodes {
-            Some(selectors) if traits.is_some_and(|traits| traits.needs_running_nodes) && !is_pending => {
-                Some(select_running(ctx, timeline, selectors, selectable, out)?)
-            }
+            Some(selectors) if needs_running => Some(select_running(ctx, timeline, selectors, selectable, out)?),
             Some(selectors) => Some(select_started(ctx, timeline, selectors, selectable, out)?),
             None => None,
         };
