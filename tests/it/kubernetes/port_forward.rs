@@ -489,19 +489,20 @@ async fn a_broken_port_forward_is_not_blamed_on_the_node() {
         open.read_exact(&mut [0]).await.unwrap();
         assert_eq!(forward_status.last_failure(), None);
 
+        // An API server that drops or stalls connections may recover, so the port-forward counts as still opening.
         relay.set(Mode::Cut);
         let read = timeout(DETECTION_TIMEOUT, open.read(&mut [0; 8])).await.unwrap();
         assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
         assert_eq!(
             forward_status.last_failure().unwrap().0,
-            RpcFailure::PortForward,
+            RpcFailure::Opening,
             "{:?}",
             forward_status.last_failure()
         );
         assert!(echo(at.address, "x").await.is_err());
         assert_eq!(
             forward_status.last_failure().unwrap().0,
-            RpcFailure::PortForward,
+            RpcFailure::Opening,
             "{:?}",
             forward_status.last_failure()
         );
@@ -511,11 +512,10 @@ async fn a_broken_port_forward_is_not_blamed_on_the_node() {
         assert_eq!(forward_status.last_failure(), None);
 
         relay.set(Mode::Stalled);
-        // At first, a stalled relay is indistinguishable from a busy cluster.
         wait_until("a port-forward failure", || async {
             assert!(echo(at.address, "x").await.is_err());
             match forward_status.last_failure() {
-                Some((RpcFailure::PortForward, _)) => Ok(()),
+                Some((RpcFailure::Opening, _)) => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })

@@ -34,7 +34,9 @@ impl Session {
         let name = format!("{prefix}-{:06x}", rand::random::<u32>() & 0x00ff_ffff);
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("session.toml");
-        std::fs::write(&file, with_hang_guards(&SCENARIO.replace("NAME", &name))).unwrap();
+        // The guards end with `[invariants]`.
+        let scenario = with_hang_guards(&SCENARIO.replace("NAME", &name)) + "continue = false\n";
+        std::fs::write(&file, scenario).unwrap();
         let session = Self { dir, name };
         session.run_ok(&["up", file.to_str().unwrap(), "--backend", "kubernetes", "--for", "10m"]);
         session
