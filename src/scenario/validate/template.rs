@@ -3,11 +3,33 @@
 use toml::de::DeValue;
 use trialnet_model::capability::need;
 use trialnet_model::codes::scenario as code;
-use trialnet_template::{TemplateError, Templates};
+use trialnet_template::{TemplateError, Templates, track_exposure};
 
 use super::reporter::Reporter;
 use crate::diag::{Span, describe_lookalike, did_you_mean};
 use crate::raw;
+
+/// Like [`check_template`], for a text that the records and the reports have as it is rendered. Rejects one that would
+/// reveal a key.
+pub(super) fn check_shown_template<T>(
+    span: &Span,
+    render: impl FnOnce() -> Result<T, TemplateError>,
+    out: &mut Reporter<'_>,
+) -> Option<T> {
+    let (rendered, exposure) = track_exposure(render);
+    let rendered = check_template(span, rendered, out)?;
+    if exposure.has_secret {
+        let message = "this value is stored and shown, so it cannot have a private key or a mnemonic";
+        return out.reject(
+            code::TEMPLATE,
+            span,
+            message,
+            "reveals a key",
+            "use the `address` or the `public_key`",
+        );
+    }
+    Some(rendered)
+}
 
 /// Reports the error in `rendered`, the result of rendering the template whose TOML value has `span`.
 pub(super) fn check_template<T>(span: &Span, rendered: Result<T, TemplateError>, out: &mut Reporter<'_>) -> Option<T> {

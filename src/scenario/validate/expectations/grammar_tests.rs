@@ -300,6 +300,25 @@ fn only_a_statistic_of_the_whole_run_can_name_a_node_that_is_down() {
 }
 
 #[test]
+fn a_value_that_the_reports_show_cannot_have_a_key() {
+    for step in [
+        "rpc = { request = '/status', equals = '{{ accounts.bob.FIELD | reverse }}' }",
+        "rpc = { request = '/status', contains = '{{ accounts.bob.FIELD }}' }",
+        r#"subscription = "a.b='{{ accounts.bob.FIELD }}'""#,
+    ] {
+        let validate_field = |field: &str| {
+            let network = "network = { chain = 'cosmos-sdk', binary = 'd', validators = 1, accounts.bob = '5stake' }";
+            let step = step.replace("FIELD", field);
+            validate(&parse_example(&format!("{network}\n[[steps]]\nexpect.{step}")))
+        };
+        validate_field("address").unwrap();
+        for field in ["private_key", "mnemonic"] {
+            assert!(validate_field(field).unwrap_err().contains("reveals a key"), "{step}");
+        }
+    }
+}
+
+#[test]
 fn a_latency_that_is_awaited_is_measured_for_twice_its_bound() {
     let validate_within = |within: &str| {
         let steps = format!("load.rate = 10\n[[steps]]\nexpect.latency = {{ at_most = '20s', within = '{within}' }}");

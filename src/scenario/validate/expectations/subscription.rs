@@ -10,7 +10,7 @@ use super::prelude::*;
 use crate::diag::{did_you_mean, nearest};
 use crate::validate::chain::query::find_port;
 use crate::validate::network::services::common_layout;
-use crate::validate::template::check_template;
+use crate::validate::template::check_shown_template;
 
 tables! {
     /// Subscribes to each node over a WebSocket, and counts the events. By default, the step waits for one. Trialnet
@@ -143,8 +143,8 @@ impl ExpectSubscription {
                     .reject(code::QUERY, &step.span, message, "names no events", help);
             }
         };
-        let rendered = step.ctx.step_variables(None)?.render_json(&params);
-        let rendered = check_template(&params.at, rendered, step.out)?;
+        let variables = step.ctx.step_variables(None)?;
+        let rendered = check_shown_template(&params.at, || variables.render_json(&params), step.out)?;
         if method == "subscribe"
             && let Some(query) = rendered[0].as_str().or(rendered["query"].as_str())
         {

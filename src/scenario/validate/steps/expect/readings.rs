@@ -13,7 +13,7 @@ use crate::validate::chain::query::validate_metric;
 use crate::validate::network::services::common_layout;
 use crate::validate::reporter::Reporter;
 use crate::validate::steps::context::StepContext;
-use crate::validate::template::check_template;
+use crate::validate::template::check_shown_template;
 
 impl ExpectStep<'_, '_> {
     /// Validates the test of a value that the engine reads. Its strings are templates.
@@ -173,21 +173,21 @@ pub(crate) fn validate_metric_event(
 fn validate_predicate(ctx: &StepContext<'_>, keys: &raw::PredicateKeys, out: &mut Reporter<'_>) -> Option<Predicate> {
     let variables = ctx.step_variables(None)?;
     for bound in [&keys.at_least, &keys.at_most].into_iter().flatten() {
-        let rendered = check_template(&bound.at, variables.render_json(bound), out)?;
+        let rendered = check_shown_template(&bound.at, || variables.render_json(bound), out)?;
         if parse_number(&rendered).is_none() && !text_of(&rendered).contains(PLACEHOLDER) {
             let help = "write a number such as 3 or 0.5, or a template that gives one";
             return out.reject(code::WRONG_TYPE, &bound.at, "invalid bound", "not a number", help);
         }
     }
     if let Some(equals) = &keys.equals {
-        check_template(&equals.at, variables.render_json(equals), out)?;
+        check_shown_template(&equals.at, || variables.render_json(equals), out)?;
     }
     if let Some(part) = &keys.contains {
-        check_template(&part.at, variables.render(part), out)?;
+        check_shown_template(&part.at, || variables.render(part), out)?;
         non_empty_text(part, out)?;
     }
     if let Some(pattern) = &keys.matches {
-        let rendered = check_template(&pattern.at, variables.render(pattern), out)?;
+        let rendered = check_shown_template(&pattern.at, || variables.render(pattern), out)?;
         check_regex(&pattern.with(rendered), out)?;
     }
     Some(Predicate {
