@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -145,12 +146,28 @@ impl std::fmt::Display for Query {
         if let Operation::JsonRpc { params, .. } = &self.request.operation
             && params.as_array().is_none_or(|list| !list.is_empty())
         {
-            write!(f, "{params}")?;
+            f.write_str(&describe_params(params))?;
         }
         if !self.pointer.is_empty() {
             write!(f, "#{}", self.pointer)?;
         }
         Ok(())
+    }
+}
+
+/// Formats the parameters of a call like `[0x12, {full: true}]`. A text stays as it is: a secret in it is then masked
+/// in the same way as in the records, from which a run is judged again.
+fn describe_params(params: &Value) -> String {
+    match params {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => format!("[{}]", items.iter().map(describe_params).join(", ")),
+        Value::Object(fields) => {
+            let mut fields = fields
+                .iter()
+                .map(|(name, value)| format!("{name}: {}", describe_params(value)));
+            format!("{{{}}}", fields.join(", "))
+        }
+        other => other.to_string(),
     }
 }
 
@@ -445,7 +462,7 @@ mod tests {
             let pointer = "/result".to_owned();
             Query { request, pointer }.to_string()
         };
-        assert_eq!(show(serde_json::json!(["a", 1])), r#"get["a",1]#/result"#);
+        assert_eq!(show(serde_json::json!(["\"", { "b": 1 }])), r#"get[", {b: 1}]#/result"#);
         assert_eq!(show(serde_json::json!([])), "get#/result");
     }
 
